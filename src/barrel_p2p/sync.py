@@ -20,7 +20,7 @@ from barrel_p2p.node.node_options import NodeOptions
 from barrel_p2p.process.call import call, cast
 from barrel_p2p.process.current import current
 from barrel_p2p.support.private_frames import private_frames
-from barrel_p2p.support.threads import make_way
+from barrel_p2p.support.threads import make_way, start_without_context
 from barrel_p2p.support.waiting import wait_until
 
 __all__ = ["Client", "client"]
@@ -185,7 +185,7 @@ class _NodeThread(threading.Thread):
 
     def begin(self) -> None:
         try:
-            self.start()
+            start_without_context(self)
         except RuntimeError as error:  # no more threads
             self._end(error)
 

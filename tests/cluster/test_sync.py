@@ -71,6 +71,7 @@ def client_threads() -> int:
     return sum(thread.name == "barrel_p2p-client" for thread in threading.enumerate())
 
 
+@pytest.mark.free_threaded
 async def test_threads_share_one_node_that_starts_at_the_first_use(options: dict[str, Any]) -> None:
     def program() -> None:
         with barrel_p2p.sync.client(**options) as cluster, ThreadPoolExecutor(8) as threads:
@@ -90,6 +91,7 @@ async def test_threads_share_one_node_that_starts_at_the_first_use(options: dict
 
 
 @pytest.mark.slow
+@pytest.mark.free_threaded
 async def test_casts_keep_their_order_and_wait_for_a_congested_channel(options: dict[str, Any]) -> None:
     def program() -> None:
         with barrel_p2p.sync.client(send_high_water=1 << 16, send_hard_limit=1 << 20, **options) as cluster:
@@ -102,6 +104,7 @@ async def test_casts_keep_their_order_and_wait_for_a_congested_channel(options: 
     await asyncio.to_thread(program)
 
 
+@pytest.mark.free_threaded
 async def test_a_coroutine_runs_as_a_process(options: dict[str, Any]) -> None:
     cluster = barrel_p2p.sync.client(**options)
     waits = threading.Event()
@@ -166,6 +169,7 @@ async def test_a_failed_start_is_tried_again(tmp_path: Path, monkeypatch: pytest
         await asyncio.to_thread(cluster.close)
 
 
+@pytest.mark.free_threaded
 async def test_another_thread_can_hand_a_call_to_the_event_loop() -> None:
     async with LocalCluster(1) as cluster:
         await Desk.start(name="desk")

@@ -25,6 +25,8 @@ from barrel_p2p.testing import LocalCluster
 from guarantees.promises import promise
 from harness.waiting import until
 
+pytestmark = pytest.mark.free_threaded
+
 
 class SoldOut(Refused):
     pass

@@ -57,6 +57,15 @@ impl Limits {
     }
 }
 
+/// Offsets in all bytes that a sender has queued on one connection.
+#[derive(Debug, Clone, Copy)]
+pub struct Progress {
+    /// The bytes before this offset hold up nothing any more.
+    pub taken: u64,
+    pub last_long_start: u64,
+    pub end: u64,
+}
+
 /// One control message with its optional payload, still encoded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RawMessage {

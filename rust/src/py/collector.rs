@@ -3,6 +3,7 @@
 use pyo3::exceptions::PyTypeError;
 use pyo3::ffi;
 use pyo3::prelude::*;
+use pyo3::sync::critical_section::with_critical_section;
 use pyo3::types::{PyDict, PyTuple, PyType};
 use std::ffi::{c_void, CString};
 use std::ptr::null_mut;
@@ -14,7 +15,9 @@ use std::ptr::null_mut;
 pub fn untrack(container: &Bound<'_, PyAny>) {
     if container.is_exact_instance_of::<PyDict>() || container.is_exact_instance_of::<PyTuple>() {
         // SAFETY: both types have garbage collection, and free an object whether it is tracked or not.
-        unsafe { ffi::PyObject_GC_UnTrack(container.as_ptr().cast()) }
+        let untrack = || unsafe { ffi::PyObject_GC_UnTrack(container.as_ptr().cast()) };
+        // Without the GIL, a thread that reads a dict sets a bit in the same byte, under this lock.
+        with_critical_section(container, untrack);
     }
 }
 

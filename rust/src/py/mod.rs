@@ -16,24 +16,23 @@ mod tcp;
 mod tcp_gate;
 mod term;
 mod thread_exit;
+mod threads;
 mod tls;
 mod waiter;
 mod wake;
 
 use crate::quic::options::Options;
-use pyo3::exceptions::PyImportError;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
 
-/// The codec's tables and the fast path rely on the GIL. A free-threaded Python turns it on for such a module.
-#[pymodule(gil_used = true)]
+#[pymodule(gil_used = false)]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let py = module.py();
-    require_gil(py)?;
     term::add_to(module)?;
     module.add_function(wrap_pyfunction!(jenkins::jenkins_mix, module)?)?;
     module.add_function(wrap_pyfunction!(collector::untrack, module)?)?;
     module.add_function(wrap_pyfunction!(collector::uncollected, module)?)?;
+    module.add_function(wrap_pyfunction!(threads::has_gil, module)?)?;
     module.add_class::<term::EncodedMessage>()?;
     module.add_class::<limits::ServiceMessage>()?;
     module.add_class::<message::Backlog>()?;
@@ -61,16 +60,6 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
         module.add(*name, *value)?;
     }
     Ok(())
-}
-
-/// The user can forbid Python to turn the GIL on.
-fn require_gil(py: Python<'_>) -> PyResult<()> {
-    match py.import("sys")?.getattr_opt("_is_gil_enabled")? {
-        Some(is_enabled) if !is_enabled.call0()?.is_truthy()? => Err(PyImportError::new_err(
-            "barrel_p2p needs the GIL: start Python without PYTHON_GIL=0 and without -X gil=0",
-        )),
-        _ => Ok(()),
-    }
 }
 
 /// Whether this is Python 3.`minor` or later. One build serves all versions.

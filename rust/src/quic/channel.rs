@@ -5,6 +5,7 @@ use super::meter::Meter;
 use crate::burst::{completes_burst, BURST};
 use crate::etf::Apart;
 use crate::frame::lanes::{self, Lane};
+use crate::frame::Progress;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicU8, AtomicUsize, Ordering};
@@ -220,11 +221,14 @@ impl Channel {
         self.staging(lane).position
     }
 
-    /// Three places in the main lane: up to where the peer has it, where its last long message begins, and its end.
-    pub fn progress(&self) -> (u64, u64, u64) {
+    /// How far the peer has acknowledged the main lane.
+    pub fn progress(&self) -> Progress {
         let staging = self.staging(Lane::Main);
-        let through = staging.position.saturating_sub(self.backlog() as u64);
-        (through, staging.before_long, staging.position)
+        Progress {
+            taken: staging.position.saturating_sub(self.backlog() as u64),
+            last_long_start: staging.before_long,
+            end: staging.position,
+        }
     }
 
     /// Lets the later messages of `lane` wait at the peer until `other` was delivered up to `position`.

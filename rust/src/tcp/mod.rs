@@ -11,6 +11,7 @@ mod unsent;
 
 use crate::burst::completes_burst;
 use crate::frame::lanes::{may_pass, LONG};
+use crate::frame::Progress;
 use crate::platform::{self, RawFd};
 use outbox::Outbox;
 use socket2::Socket;
@@ -165,11 +166,14 @@ impl Link {
         outbox.taken >= after && may_pass(size, outbox.len_ahead())
     }
 
-    /// Three places among the bytes of `push`: up to where the socket has them, where the last long message begins,
-    /// and their end.
-    pub fn progress(&self) -> (u64, u64, u64) {
+    /// How far the socket has taken the bytes of `push`.
+    pub fn progress(&self) -> Progress {
         let queue = self.queue();
-        (queue.outbox.taken, queue.before_long, queue.outbox.end())
+        Progress {
+            taken: queue.outbox.taken,
+            last_long_start: queue.before_long,
+            end: queue.outbox.end(),
+        }
     }
 
     /// The most bytes in a fragment of a message of that size. A passing message waits for the end of a fragment.

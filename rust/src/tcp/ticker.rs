@@ -13,7 +13,7 @@ struct Ticker {
 }
 
 /// The ticker, and the id of its process. A forked child needs its own: it lacks the thread, which may even have held
-/// the ticker's lock. This outer lock is never held during a fork, because `watch` and `os.fork` both need the GIL.
+/// the ticker's lock. This outer lock is never held during a fork, because `os.fork` waits for all attached threads.
 static CURRENT: Mutex<Option<(u32, &Mutex<Ticker>)>> = Mutex::new(None);
 
 fn of_this_process() -> &'static Mutex<Ticker> {

@@ -19,7 +19,8 @@ from pathlib import Path
 from typing import Final
 
 from barrel_p2p.disk.database import Database, SqlError
-from barrel_p2p.disk.threads import SerialExecutor
+from barrel_p2p.disk.threads import OrderedExecutor
+from barrel_p2p.support.threads import start_without_context
 
 log = logging.getLogger("barrel_p2p.disk")
 
@@ -33,7 +34,7 @@ class Checkpoints:
     """One thread for all stores of a node. It runs only while checkpoints are due."""
 
     def __init__(self) -> None:
-        self._thread = SerialExecutor("barrel_p2p-checkpoints")
+        self._thread = OrderedExecutor("barrel_p2p-checkpoints")
         self._lock = threading.RLock()  # for the next two
         self._under_way: dict[Path, Future[None]] = {}  # the latest checkpoint of each open store
         self._retries: dict[Path, threading.Timer] = {}
@@ -104,7 +105,7 @@ class Checkpoints:
             if path in self._under_way and path not in self._retries:
                 retry = self._retries[path] = threading.Timer(RETRY_SECONDS, self._retry, (path,))
                 retry.daemon = True
-                retry.start()
+                start_without_context(retry)
 
     def _retry(self, path: Path) -> None:
         with self._lock:

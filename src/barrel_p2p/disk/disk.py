@@ -12,7 +12,7 @@ from barrel_p2p.disk.directory import LOCK_FILE
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.names import exists_in_any_case, name_clash, refusal, require_distinct, taken_for
 from barrel_p2p.disk.store import Store, delete_files, files_set_aside
-from barrel_p2p.disk.threads import SerialExecutor
+from barrel_p2p.disk.threads import OrderedExecutor
 from barrel_p2p.disk.worker import LocalWorker, Worker
 from barrel_p2p.support.threads import make_way
 
@@ -56,7 +56,7 @@ class LocalDisk:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._checkpoints = Checkpoints()
-        self._flusher = SerialExecutor("barrel_p2p-flush")
+        self._flusher = OrderedExecutor("barrel_p2p-flush")
         self._flushes: dict[Path, Future[None]] = {}  # the latest of each store
         self._announced: dict[str, str] = {}  # the names that ``refuse_later`` has passed, by their lower case
 

@@ -11,12 +11,15 @@ import os
 import threading
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Executor, Future
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextvars import copy_context
 from functools import cache, partial
 from typing import Any, Final, TypeVar
 
 from msgspec import Struct
+
+from barrel_p2p._native import has_gil
+from barrel_p2p.support.threads import start_without_context
 
 Result = TypeVar("Result")
 
@@ -69,7 +72,7 @@ class _Threads(Executor):
     def _start_thread(self) -> bool:
         """The thread already counts as free."""
         try:
-            threading.Thread(target=self._serve, name="barrel_p2p-io", daemon=False).start()
+            start_without_context(threading.Thread(target=self._serve, name="barrel_p2p-io", daemon=False))
         except RuntimeError:  # The process may start no more threads.
             with self._changed:
                 self._free -= 1
@@ -115,14 +118,16 @@ def _threads_of(pid: int) -> _Threads:
     return _Threads()
 
 
-class SerialExecutor(Executor):
-    """Runs functions in order. It holds a thread only while it has work."""
+class OrderedExecutor(Executor):
+    """Starts functions in order, at most ``threads`` at a time. It holds a thread only while it has work."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, threads: int = 1) -> None:
         self._name = name
+        self._max_threads = threads
         self._pid = os.getpid()
         self._changed = threading.Condition()
-        self._queue: deque[_Job] = deque()  # The first entry is running.
+        self._queue: deque[_Job] = deque()
+        self._threads = 0
         self._is_shut_down = False
 
     def submit(self, work: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
@@ -131,8 +136,9 @@ class SerialExecutor(Executor):
             if self._is_shut_down:
                 raise RuntimeError(f"{self._name} takes no work after its shutdown")
             self._queue.append(_Job(future, partial(work, *args, **kwargs)))
-            if len(self._queue) > 1:
+            if self._threads == self._max_threads:
                 return future
+            self._threads += 1
         _threads_of(os.getpid()).submit(self._drain)
         return future
 
@@ -145,13 +151,26 @@ class SerialExecutor(Executor):
                 for job in self._queue:
                     job.future.cancel()
             if wait:
-                self._changed.wait_for(lambda: not self._queue)
+                self._changed.wait_for(lambda: not self._threads)
 
     def _drain(self) -> None:
         while True:
-            self._queue[0].run()
             with self._changed:
-                self._queue.popleft()
                 if not self._queue:
+                    self._threads -= 1
                     self._changed.notify_all()
                     return
+                job = self._queue.popleft()
+            job.run()
+            del job  # Its finalizers must not run under the lock.
+
+
+def executor_for_large_results(name: str, threads: int) -> Executor:
+    """An executor whose results are freed as soon as the program drops them.
+
+    Without the GIL, a dropped object is freed only when the thread that made it runs or has ended. An idle thread of a
+    ``ThreadPoolExecutor`` does neither. With the GIL it does no harm, and saves the start of a thread.
+    """
+    if has_gil():
+        return ThreadPoolExecutor(threads, name)
+    return OrderedExecutor(name, threads)

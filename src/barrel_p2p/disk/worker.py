@@ -9,7 +9,7 @@ from typing import Any, Protocol, TypeVar
 
 from barrel_p2p._native import SqlThread
 from barrel_p2p.disk.database import Database, Outcome, SqlError, Statement
-from barrel_p2p.disk.threads import SerialExecutor
+from barrel_p2p.disk.threads import OrderedExecutor
 from barrel_p2p.errors import StoreError
 from barrel_p2p.support.futures import set_exception, set_result
 from barrel_p2p.support.platform.forks import keep_from_children
@@ -35,7 +35,7 @@ class LocalWorker:
     """The ``Worker`` of a real node. Its two threads start when they get work."""
 
     def __init__(self) -> None:
-        self._functions = SerialExecutor("barrel_p2p-disk")
+        self._functions = OrderedExecutor("barrel_p2p-disk")
         self._scripts: _Scripts | None = None
 
     async def run(self, work: Callable[..., Result], *args: Any) -> Result:

@@ -16,7 +16,7 @@ import logging
 import threading
 from collections import deque
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Executor
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
@@ -25,6 +25,7 @@ from time import perf_counter
 from typing import Any, Final, Protocol
 
 from barrel_p2p._native import Backlog
+from barrel_p2p.disk.threads import executor_for_large_results
 from barrel_p2p.support.threads import make_way
 from barrel_p2p.term import validators
 
@@ -104,7 +105,7 @@ class Scheduler:
         self._mixed_until = 0.0
         self._waits_since = 0.0  # the first work in the queue
         self._gave_way = False
-        self._thread: ThreadPoolExecutor | None = None
+        self._thread: Executor | None = None
         self._variables = copy_context()  # of the node's start; decoding runs the program's validators
 
     def add(self, inbox: Inbox) -> None:
@@ -172,7 +173,7 @@ class Scheduler:
     def offload(self, decode: Callable[[], None]) -> bool:
         """Run ``decode`` on the thread for heavy messages. Return False if Python has no thread for it."""
         if self._thread is None:
-            self._thread = ThreadPoolExecutor(1, "barrel-decode")
+            self._thread = executor_for_large_results("barrel-decode", 1)
         try:
             future = self._thread.submit(self._variables.copy().run, decode)
         except RuntimeError:  # the main thread has ended, or the process may start no more threads

@@ -28,6 +28,7 @@ from barrel_p2p.process.runtime import exit_of
 from barrel_p2p.process.spawning import spawn_monitor
 from barrel_p2p.support.platform import stop_signals
 from barrel_p2p.support.platform.forks import call_in_children
+from barrel_p2p.support.threads import loses_wakeups
 from barrel_p2p.term.types import Atom, Reference
 
 log = logging.getLogger("barrel_p2p.program")
@@ -260,6 +261,9 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     try:
         import uvloop
     except ImportError:
+        return None
+    if loses_wakeups(uvloop.Loop):
+        log.warning("uvloop %s loses wake-ups without the GIL, so it isn't used. Upgrade it", uvloop.__version__)
         return None
     return uvloop.new_event_loop
 

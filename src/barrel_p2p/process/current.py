@@ -8,6 +8,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Protocol
 
 from barrel_p2p.errors import NotInProcess
+from barrel_p2p.support.threads import is_context_inherited
 
 if TYPE_CHECKING:
     from barrel_p2p.process.process import Process
@@ -26,6 +27,10 @@ current: ContextVar[Process | None] = ContextVar("barrel_p2p_process", default=N
 _NO_PROCESS = (
     "no current process: call this inside a spawned function, `async with Node(...)`, or `async with node.process()` "
     "in a web handler"
+)
+_INHERITED_NODE = (
+    "a thread sends without node=, so it uses the node of the code that started it. Only free-threaded Python passes "
+    "that on, and other builds raise NotInProcess. Give node=, or use asyncio.to_thread"
 )
 
 
@@ -51,6 +56,14 @@ def running_task() -> asyncio.Task[Any] | None:
         return None
 
 
+def is_worker_of_process() -> bool:
+    """Whether a process has handed its context to the calling thread, as ``asyncio.to_thread`` does.
+
+    A context that a new thread has merely inherited doesn't count, because only some builds of Python pass it on.
+    """
+    return current.get() is not None and not is_context_inherited()
+
+
 def runtime_of(node: Any) -> Runtime:
     """The runtime of ``node``, which is a ``Node`` or a ``Runtime``. ``None`` means that of the current process.
 
@@ -65,7 +78,7 @@ def runtime_of(node: Any) -> Runtime:
 
 
 def runtime_anywhere(node: Any) -> Runtime:
-    """The same in any thread, for functions that may be called there.
+    """Like ``runtime_of``, for functions that may be called in any thread.
 
     Raises:
         TypeError: ``node`` is something else, such as the name of the node to call.
@@ -74,6 +87,8 @@ def runtime_anywhere(node: Any) -> Runtime:
         process = current.get()
         if process is None:
             raise NotInProcess(f"{_NO_PROCESS}, or give node=")
+        if get_ident() != process.runtime.thread and is_context_inherited():
+            process.runtime.once.warning(_INHERITED_NODE)
         return process.runtime
     runtime: Runtime = getattr(node, "_runtime", node)
     if not hasattr(runtime, "thread"):

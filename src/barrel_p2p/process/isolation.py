@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections import defaultdict
+from collections import OrderedDict, defaultdict
 from functools import partial
 from inspect import getattr_static
+from itertools import chain, repeat
 from types import MemberDescriptorType
 from typing import Any, Final
 
@@ -86,8 +87,9 @@ class Isolation:
             return value
         if kind not in (tuple, list, dict):
             return self._copy_object(value)
+        value = kind(value)  # in one step, because another thread may change the original
         if holds_only(value, _LEAVES):
-            return kind(value)
+            return value
         parts = value.values() if kind is dict else value
         if not levels or len(parts) > _ENVELOPE_PARTS or any(isinstance(part, Refused) for part in parts):
             return self.copy(value)  # A refusal has another form as a part than as a whole value.
@@ -108,17 +110,19 @@ class Isolation:
         plain = type(copy)
         if plain is TermMap and isinstance(value, dict) and not self._builds_objects:
             # Its keys have stayed structs, which no dict can hold. The originals serve, because a key doesn't change.
-            return _with_factory(value, {key: self.copy(part) for key, part in value.items()})
+            return _with_factory(value, {key: self.copy(part) for key, part in _pairs_of(value)})
         if plain not in (tuple, list, dict) or not isinstance(value, plain) or len(value) != len(copy):
             return copy
         if plain is dict:
             if not holds_only(copy, _LEAVES):
-                copy = copy | {key: self._with_classes(part, copy[key]) for key, part in value.items() if key in copy}
-                keys = {key: key for key in value}
+                pairs = _pairs_of(value)
+                copy = copy | {key: self._with_classes(part, copy[key]) for key, part in pairs if key in copy}
+                keys = {key: key for key, _ in pairs}
                 copy = {self._with_classes(keys.get(key), key): part for key, part in copy.items()}
             return _with_factory(value, copy)
         if not holds_only(copy, _LEAVES):
-            copy = plain(map(self._with_classes, value, copy))
+            originals = chain(value, repeat(None))  # Another thread may shorten a list meanwhile.
+            copy = plain(map(self._with_classes, originals, copy))
         return value._make(copy) if plain is tuple and hasattr(value, "_make") else copy
 
 
@@ -146,6 +150,11 @@ def _field_of(owner: object, name: str) -> object:
         return found.__get__(owner)
     except (AttributeError, TypeError):  # The slot is empty, or belongs to another class.
         return None
+
+
+def _pairs_of(value: dict[Any, Any]) -> list[tuple[Any, Any]]:
+    """The pairs of a dict in one step, because another thread may change it."""
+    return list((value.copy() if type(value) is OrderedDict else value).items())
 
 
 def _with_factory(value: dict[Any, Any], copy: dict[Any, Any]) -> dict[Any, Any]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable
+from contextvars import Context
 from typing import Any, TypeVar
 
 from barrel_p2p.process.current import HasRuntime, runtime_of
@@ -44,8 +45,10 @@ async def offload(function: Callable[..., Result], /, *args: Any, node: HasRunti
         runtime.workers = Workers(runtime.worker_count)
     job = Job(runtime.workers, function, args)
     variables = runtime.fresh_variables()  # pickling runs the program's code
+    # A new thread of the pool must not inherit this caller's variables, and keep them alive.
+    running = Context().run(runtime.workers.threads.submit, variables.run, job.run)
     try:
-        result: Result = await asyncio.wrap_future(runtime.workers.threads.submit(variables.run, job.run))
+        result: Result = await asyncio.wrap_future(running)
         return result
     except asyncio.CancelledError:
         job.cancel()

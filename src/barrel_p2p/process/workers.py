@@ -18,11 +18,11 @@ import sys
 import threading
 import traceback
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.connection import Connection, wait
 from multiprocessing.util import Finalize, register_after_fork
 from typing import Any
 
+from barrel_p2p.disk.threads import executor_for_large_results
 from barrel_p2p.errors import WorkerDied
 from barrel_p2p.process.guard import GUARD
 from barrel_p2p.support.platform import stop_signals
@@ -39,7 +39,7 @@ class Workers:
     """
 
     def __init__(self, count: int | None = None) -> None:
-        self.threads = ThreadPoolExecutor(count or cores(), "barrel_p2p-offload")
+        self.threads = executor_for_large_results("barrel_p2p-offload", count or cores())
         self.idle: list[_Worker] = []
         self.busy: set[_Worker] = set()
         self.stopped = False

@@ -1,27 +1,37 @@
-"""Waiting for a thread of Python, which needs the GIL, beside a busy event loop.
-
-A thread that has waited 5 ms for the GIL forces a switch. But a busy event loop releases the GIL in each turn, and
-takes it back before the thread is awake. Each such release restarts the 5 ms, so the thread gets the GIL only by luck.
-``sys.setswitchinterval`` would help, but it belongs to the program. So the loop steps aside now and then instead.
-"""
+"""Threads beside an event loop, with the GIL and without it."""
 
 from __future__ import annotations
 
 import asyncio
+import sys
+import threading
 import time
 from collections.abc import Callable
+from contextvars import Context, ContextVar
 from typing import Final
+
+from barrel_p2p._native import has_gil
 
 PAUSE_S: Final = 0.0001  # long enough for a thread that waits for the GIL to wake up and take it
 INTERVAL_S: Final = 0.001  # between two pauses; the resolution of the loop's timers
 BACKOFF: Final = 0.05  # of the time so far, if that is a longer interval. A minute's wait thus costs 180 pauses
+MIN_UVLOOP_WITHOUT_GIL: Final = (0, 23)  # Earlier versions count their waiting callbacks without a lock.
+
+_THREADS_INHERIT: Final = bool(getattr(sys.flags, "thread_inherit_context", False))
+_probe: Final[ContextVar[object]] = ContextVar("barrel_p2p_probe")
 
 
 def make_way(is_done: Callable[[], bool], *, backoff: float = BACKOFF) -> None:
     """Let other threads have the GIL now and then, until ``is_done()`` is true.
 
+    A thread that has waited 5 ms for the GIL forces a switch. But a busy event loop releases the GIL in each turn, and
+    takes it back before the thread is awake. Each such release restarts the 5 ms, so the thread gets the GIL only by
+    luck. ``sys.setswitchinterval`` would help, but it belongs to the program. So the loop steps aside instead.
+
     A thread that computes, and doesn't wait for a disk or a server, needs ``backoff=0``.
     """
+    if not has_gil():
+        return
     loop = asyncio.get_running_loop()
     began = loop.time()
 
@@ -31,3 +41,32 @@ def make_way(is_done: Callable[[], bool], *, backoff: float = BACKOFF) -> None:
             loop.call_later(max(INTERVAL_S, (loop.time() - began) * backoff), pause)
 
     loop.call_later(INTERVAL_S, pause)
+
+
+def start_without_context(thread: threading.Thread) -> None:
+    """Start a thread of the library. In free-threaded Python it would otherwise keep its creator's variables alive."""
+    Context().run(thread.start)
+
+
+def is_context_inherited() -> bool:
+    """Whether the caller runs in the context that its thread got from its creator, as in free-threaded Python.
+
+    A function of ``asyncio.to_thread`` doesn't, because it enters a context of its own.
+    """
+    if not _THREADS_INHERIT:
+        return False
+    inherited: Context | None = getattr(threading.current_thread(), "_context", None)
+    # Python doesn't reveal the current context. But a change shows only in that one.
+    token = _probe.set(None)
+    is_current = inherited is not None and _probe in inherited
+    _probe.reset(token)
+    return is_current
+
+
+def loses_wakeups(loop_class: type[asyncio.AbstractEventLoop]) -> bool:
+    """Whether ``call_soon_threadsafe`` may fail to wake such a loop. Each send of a thread relies on it."""
+    uvloop = sys.modules.get("uvloop")
+    if has_gil() or uvloop is None or not issubclass(loop_class, uvloop.Loop):
+        return False
+    major, minor, *_ = uvloop.__version__.split(".")
+    return (int(major), int(minor)) < MIN_UVLOOP_WITHOUT_GIL

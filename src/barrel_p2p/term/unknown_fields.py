@@ -59,7 +59,9 @@ class _Table:
 
     def _release(self, key: int) -> None:
         pinned = [self.held.get(key)]  # so that no other thread frees the object and reuses its id meanwhile
-        if sys.getrefcount(pinned[0]) == 3:  # the table, the list and the argument
+        # The table, the list and the argument hold it. Without the GIL a count is read in two parts, and can miss a
+        # reference that passes between two other threads at that instant. So it is read again.
+        if sys.getrefcount(pinned[0]) == 3 and sys.getrefcount(pinned[0]) == 3:
             self.unknown.pop(key, None)
             self.held.pop(key, None)
 

@@ -201,7 +201,10 @@ _EXACT_VERSIONED: Final = 114
 
 
 def _set_out(value: Any, exact: bool, for_keys: bool) -> Any:
-    struct: dict[Any, Any] = {STRUCT: MAP_SET, MAP: dict.fromkeys(value, SET_FILLER)}
+    # Only a plain set is read in one step, and another thread may change the value.
+    is_plain_subclass = type(value) is not set and type(value).__iter__ is set.__iter__
+    items = set(value) if is_plain_subclass else value
+    struct: dict[Any, Any] = {STRUCT: MAP_SET, MAP: dict.fromkeys(items, SET_FILLER)}
     versioned = isinstance(value, (VersionedSet, VersionedFrozenset))
     if exact:
         struct[VERSION] = _EXACT_VERSIONED if versioned else SET_VERSION

@@ -45,11 +45,6 @@ assert gc.is_tracked(decoded) and gc.is_tracked(decoded[1]) and gc.is_tracked(de
     assert ended.returncode == 0, ended.stderr
 
 
-def test_the_import_fails_if_the_gil_stays_off(tmp_path: Path) -> None:
-    ended = python("import sys; sys._is_gil_enabled = lambda: False; import barrel_p2p._native", tmp_path)
-    assert "ImportError: barrel_p2p needs the GIL" in ended.stderr
-
-
 class Counter(GenServer):
     async def init(self, key: str, state: int = 0) -> None:
         self.count = state or 0

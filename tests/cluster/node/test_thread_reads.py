@@ -33,6 +33,8 @@ from barrel_p2p.streams.service import Streams
 from barrel_p2p.testing import LocalCluster
 from harness.logs import warnings_in
 
+pytestmark = pytest.mark.free_threaded
+
 LIBRARY = Path(barrel_p2p.__file__).parent
 
 

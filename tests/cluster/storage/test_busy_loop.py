@@ -50,6 +50,7 @@ async def test_a_batch_of_saves_wakes_the_loop_once_and_needs_no_thread_of_pytho
 def starved(monkeypatch):
     """Wraps a function, so that it goes on only after an event loop has made way, as an unlucky thread does."""
     paused = threading.Event()
+    monkeypatch.setattr(threads, "has_gil", lambda: True)
     monkeypatch.setattr(threads, "time", SimpleNamespace(sleep=lambda _: paused.set()))
 
     def starved(function):

@@ -9,11 +9,14 @@ import weakref
 
 import pytest
 
+from barrel_p2p._native import has_gil
 from barrel_p2p.net.inbox import Batch
 from barrel_p2p.term.maps import TermMap
 from barrel_p2p.term.types import ImproperList
 from harness.net.quic_peers import CONTROL, Recorder, pair, sites
 from harness.waiting import until
+
+pytestmark = pytest.mark.free_threaded
 
 
 @pytest.fixture(scope="module")
@@ -114,7 +117,7 @@ def test_a_heavy_message_that_nobody_keeps_is_freed_by_the_thread_and_leaves_the
     finally:
         gc.set_threshold(*thresholds)
         gc.callbacks.remove(collects)
-    assert set(freed) == {"barrel-decode_0"}
+    assert set(freed) == {"barrel-decode_0" if has_gil() else "barrel_p2p-io"}
     assert max(young, default=0) < 100_000
 
 

@@ -41,6 +41,7 @@ def is_alive(pid: int) -> bool:
         return False
 
 
+@pytest.mark.free_threaded
 async def test_a_job_that_is_cancelled_just_after_its_answer_spares_the_next_job(monkeypatch) -> None:
     pool = workers.Workers(1)
     late = workers.Job(pool, abs, (-1,))
@@ -59,6 +60,7 @@ async def test_a_job_that_is_cancelled_just_after_its_answer_spares_the_next_job
         pool.stop()
 
 
+@pytest.mark.free_threaded
 async def test_jobs_and_their_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def started(name: str) -> int:
         """The worker of a job that never ends."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import logging
 from collections.abc import AsyncIterator, Callable
 from typing import Any
@@ -55,7 +56,7 @@ async def test_a_thread_that_no_process_started_names_its_node(in_debug_mode: No
 
     def work() -> None:
         with pytest.raises(NotInProcess, match="node="):
-            send(me, 0)
+            contextvars.Context().run(send, me, 0)  # In free-threaded Python, the thread has inherited a context.
         send(me, 1, node=runtime)
         cast(me, 2, node=runtime)
         reply((me, "tag"), 3, node=runtime)

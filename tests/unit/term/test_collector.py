@@ -60,10 +60,12 @@ def test_pids_and_references_keep_no_container_tracked(term: object) -> None:
 
 def test_an_uncollected_object_releases_its_slots_and_its_class() -> None:
     node = Atom("a@b")
+    gc.collect()  # Free-threaded Python counts the references to a class in each thread, until it collects.
     before = sys.getrefcount(node), sys.getrefcount(Pid)
     pids = [Pid(node, 1, 0, 4), Pid.__new__(Pid)]  # with one and with five empty slots
     assert sys.getrefcount(node) > before[0]
     del pids
+    gc.collect()
     after = sys.getrefcount(node), sys.getrefcount(Pid)
     assert after == before
 

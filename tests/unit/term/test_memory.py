@@ -13,7 +13,7 @@ from barrel_p2p.errors import DecodeError
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.types import Atom
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.free_threaded]
 
 SPARE = 64 << 20  # as docs/internals/further-limits.md has it
 TIMES = 16

@@ -1,10 +1,11 @@
-//! Safe and quick access to Python objects. All `unsafe` code of the fast path is here.
+//! Safe and quick access to Python objects. All `unsafe` code of the fast path is here, or in `threads`.
 //!
 //! A look-up of an attribute costs more than most of the fast path does with the value. So `record!` reads and writes
 //! the `__slots__` of a class in place, as the interpreter does. Their positions come from the class itself.
 
 use super::{Fast, Miss};
 use crate::py::collector;
+use crate::py::threads::SlotPlace;
 use pyo3::exceptions::{PyImportError, PyTypeError};
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
@@ -112,58 +113,40 @@ impl<'py, const N: usize> Instance<'py, N> {
 
     #[inline]
     fn at(&self, offset: isize) -> Slot<'_, 'py> {
-        Slot {
-            owner: &self.object,
-            place: self.object.as_ptr().wrapping_byte_offset(offset).cast(),
-        }
+        // SAFETY: the offset is one of the layout, which the object is known to have.
+        Slot(unsafe { SlotPlace::new(&self.object, offset) })
     }
 }
 
 /// One slot of one object. An empty slot reads as None.
-pub struct Slot<'a, 'py> {
-    owner: &'a Any<'py>,
-    place: *mut *mut ffi::PyObject,
-}
+pub struct Slot<'a, 'py>(SlotPlace<'a, 'py>);
 
 impl<'py> Slot<'_, 'py> {
     #[inline]
-    fn value(&self) -> *mut ffi::PyObject {
-        // SAFETY: the place is within the owner, which is alive. The GIL keeps other threads from it.
-        unsafe {
-            match *self.place {
-                empty if empty.is_null() => ffi::Py_None(),
-                value => value,
-            }
-        }
-    }
-
-    #[inline]
     pub fn get(&self) -> Any<'py> {
-        // SAFETY: the slot holds the value.
-        unsafe { Bound::from_borrowed_ptr(self.owner.py(), self.value()) }
+        self.0.get()
     }
 
     #[inline]
     pub fn set<T>(&self, value: Bound<'py, T>) {
-        // SAFETY: the slot owns one reference, or none. A finalizer of the old value finds the new one.
-        unsafe { ffi::Py_XDECREF(self.place.replace(value.into_ptr())) }
+        self.0.set(value);
     }
 
     #[inline]
     pub fn is(&self, object: &Any<'_>) -> bool {
-        self.value() == object.as_ptr()
+        self.0.address() == object.as_ptr()
     }
 
     #[inline]
     pub fn is_none(&self) -> bool {
         // SAFETY: only takes an address.
-        self.value() == unsafe { ffi::Py_None() }
+        self.0.address() == unsafe { ffi::Py_None() }
     }
 
     #[inline]
     pub fn is_true(&self) -> bool {
         // SAFETY: only takes an address.
-        self.value() == unsafe { ffi::Py_True() }
+        self.0.address() == unsafe { ffi::Py_True() }
     }
 
     /// Whether the slot has None or an empty container.
@@ -188,9 +171,9 @@ impl<'py> Slot<'_, 'py> {
 
     #[inline]
     pub fn number(&self) -> Fast<usize> {
-        // SAFETY: the slot holds the value, and the function runs no Python code.
-        match unsafe { ffi::PyLong_AsSize_t(self.value()) } {
-            usize::MAX => PyErr::take(self.owner.py()).map_or(Ok(usize::MAX), |e| Err(e.into())),
+        // SAFETY: the value is alive, and the function runs no Python code.
+        match self.0.lend(|value| unsafe { ffi::PyLong_AsSize_t(value) }) {
+            usize::MAX => PyErr::take(self.0.py()).map_or(Ok(usize::MAX), |e| Err(e.into())),
             number => Ok(number),
         }
     }
@@ -199,14 +182,14 @@ impl<'py> Slot<'_, 'py> {
     pub fn put(&self, value: impl IntoPyObject<'py>) -> Fast<()> {
         self.set(pyo3::IntoPyObjectExt::into_bound_py_any(
             value,
-            self.owner.py(),
+            self.0.py(),
         )?);
         Ok(())
     }
 
     #[inline]
     pub fn set_none(&self) {
-        self.set(self.owner.py().None().into_bound(self.owner.py()));
+        self.set(self.0.py().None().into_bound(self.0.py()));
     }
 
     /// Adds to the number in the slot, and returns the sum.

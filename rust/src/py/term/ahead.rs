@@ -28,7 +28,7 @@ impl EncodedMessage {
 
     /// Does what `Codec::append_payload` would have done with the value.
     #[inline(never)]
-    pub(super) fn append_to(&self, out: &mut Vec<u8>, may_part: bool) -> PyResult<Written> {
+    pub(super) fn append_to(&self, out: &mut Vec<u8>, allow_zero_copy: bool) -> PyResult<Written> {
         let (before, middle, behind) = match &self.apart {
             Some(apart) => (
                 &self.bytes[..apart.at],
@@ -38,7 +38,7 @@ impl EncodedMessage {
             None => (&[][..], &self.bytes, &[][..]),
         };
         append(out, before)?;
-        let apart = (may_part && middle.len() >= KEEP).then(|| Apart {
+        let apart = (allow_zero_copy && middle.len() >= KEEP).then(|| Apart {
             at: out.len(),
             content: middle.clone(),
             owner: None,

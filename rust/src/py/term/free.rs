@@ -8,6 +8,7 @@ use pyo3::prelude::*;
 use super::object::Obj;
 use super::pace::{give_way, ITEMS};
 use super::Codec;
+use crate::py::threads::is_unique;
 
 /// Items that are cut from a long list at once.
 const CUT: isize = 4096;
@@ -23,8 +24,7 @@ impl Codec {
         let mut parts: Vec<Obj> = owned.filter_map(Result::ok).collect();
         let mut count = 0usize;
         while let Some(part) = parts.pop() {
-            // SAFETY: the object is alive.
-            if unsafe { ffi::Py_REFCNT(part.ptr()) } == 1 {
+            if is_unique(&part.bind(py)) {
                 self.unfold(py, part, &mut parts);
             }
             count += 1;

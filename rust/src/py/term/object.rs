@@ -1,6 +1,5 @@
-//! One owned reference, and data that only attached threads use.
+//! One owned reference.
 
-use std::cell::UnsafeCell;
 use std::ptr::NonNull;
 
 use pyo3::ffi;
@@ -97,26 +96,5 @@ impl Drop for Obj {
     fn drop(&mut self) {
         // SAFETY: we own one reference.
         unsafe { ffi::Py_DECREF(self.ptr()) }
-    }
-}
-
-/// A value guarded by the GIL. The module refuses to load without one.
-pub struct Attached<T>(UnsafeCell<T>);
-
-// SAFETY: only `with` reaches the value, in a thread that holds the GIL and shows its token.
-unsafe impl<T: Send> Send for Attached<T> {}
-unsafe impl<T: Send> Sync for Attached<T> {}
-
-impl<T> Attached<T> {
-    pub fn new(value: T) -> Self {
-        Attached(UnsafeCell::new(value))
-    }
-
-    /// `f` must not run Python code, which could let another thread in or call this again. It may take a new reference,
-    /// but neither drop one nor make an object.
-    #[inline]
-    pub fn with<R>(&self, _py: Python<'_>, f: impl FnOnce(&mut T) -> R) -> R {
-        // SAFETY: we hold the GIL. By the rule above, `f` ends before anybody else can get here.
-        f(unsafe { &mut *self.0.get() })
     }
 }

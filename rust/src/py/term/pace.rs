@@ -2,6 +2,7 @@
 //!
 //! Python would take the interpreter from that thread after 5 ms, and never during a call of the extension.
 
+use crate::py::threads::has_gil;
 use pyo3::prelude::*;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -29,8 +30,10 @@ pub fn give_way(py: Python<'_>) {
     if Instant::now() < NEXT_PAUSE.get() {
         return;
     }
+    // Without the GIL only a collection waits for this thread, and it is enough to detach.
+    let pause = if has_gil(py) { PAUSE } else { Duration::ZERO };
     let woken = py.detach(|| {
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(pause);
         Instant::now()
     });
     let resumed = Instant::now();

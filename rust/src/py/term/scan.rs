@@ -4,6 +4,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PySet, PyTuple};
 
 use crate::etf::MAX_DEPTH;
+use crate::py::threads::{DictPairs, ListItems};
 
 /// Whether each item of a list or a tuple, or each key and value of a dict, has exactly one of these classes.
 /// False for any other value.
@@ -50,12 +51,20 @@ fn all_parts<'py>(
     value: &Bound<'py, PyAny>,
     mut holds: impl FnMut(&Bound<'py, PyAny>) -> bool,
 ) -> Option<bool> {
-    if let Ok(list) = value.cast_exact::<PyList>() {
-        return Some(list.iter().all(|item| holds(&item)));
-    }
     if let Ok(tuple) = value.cast_exact::<PyTuple>() {
         return Some(tuple.iter_borrowed().all(|item| holds(&item)));
     }
-    let dict = value.cast_exact::<PyDict>().ok()?;
-    Some(dict.iter().all(|(key, part)| holds(&key) && holds(&part)))
+    let py = value.py();
+    // SAFETY: the class is checked first. The parts stay alive, because no Python code runs.
+    unsafe {
+        let mut holds = |part| holds(&Borrowed::from_ptr(py, part));
+        if value.is_exact_instance_of::<PyList>() {
+            let items = ListItems::of(py, value.as_ptr());
+            return Some((0..items.len()).all(|i| holds(items.get(i))));
+        }
+        let dict = value.cast_exact::<PyDict>().ok()?;
+        let pairs = DictPairs::of(py, dict.as_ptr());
+        let all_hold = pairs.iter().all(|(key, part)| holds(key) && holds(part));
+        Some(all_hold)
+    }
 }

@@ -12,6 +12,7 @@ use super::object::Obj;
 use super::plans::Splitter;
 use super::Codec;
 use crate::etf::{tag, MAX_DEPTH};
+use crate::py::threads::{DictPairs, ListItems};
 
 /// Whether an encoded fun can be sent.
 fn is_new_fun(data: &Obj) -> bool {
@@ -108,8 +109,9 @@ impl Codec {
                     _ => TUPLE + ITEM * n as usize,
                 }
             } else if kind == &raw mut ffi::PyList_Type {
-                let n = ffi::PyList_Size(part);
-                todo.extend((0..n).map(|i| Obj::share(ffi::PyList_GetItem(part, i))));
+                let items = ListItems::of(py, part);
+                let n = items.len();
+                todo.extend((0..n).map(|i| Obj::share(items.get(i))));
                 LIST + ITEM * n as usize
             } else if kind == &raw mut ffi::PyLong_Type {
                 let mut overflow = 0;
@@ -123,12 +125,12 @@ impl Codec {
                     32
                 }
             } else if kind == &raw mut ffi::PyDict_Type {
-                let (mut at, mut key, mut value) = (0, std::ptr::null_mut(), std::ptr::null_mut());
-                while ffi::PyDict_Next(part, &mut at, &mut key, &mut value) != 0 {
+                let pairs = DictPairs::of(py, part);
+                for (key, value) in pairs.iter() {
                     todo.push(Obj::share(key));
                     todo.push(Obj::share(value));
                 }
-                dict_memory(ffi::PyDict_Size(part) as usize)
+                dict_memory(pairs.len() as usize)
             } else if kind == &raw mut ffi::PyBytes_Type {
                 LEAF + ffi::PyBytes_Size(part) as usize
             } else if kind == &raw mut ffi::PyUnicode_Type {

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from barrel_p2p.errors import ConfigError
-from barrel_p2p.support.threads import make_way
+from barrel_p2p.support.threads import make_way, start_without_context
 
 if TYPE_CHECKING:
     from dns.asyncresolver import Resolver
@@ -57,7 +57,8 @@ class HostResolver:
         if host not in self._running:
             loop = asyncio.get_running_loop()
             try:
-                threading.Thread(target=self._ask, args=(host, loop), name="barrel_p2p lookup", daemon=True).start()
+                thread = threading.Thread(target=self._ask, args=(host, loop), name="barrel_p2p lookup", daemon=True)
+                start_without_context(thread)
             except RuntimeError as error:
                 raise OSError(errno.EAGAIN, str(error)) from None
             self._running[host] = loop.create_future()

@@ -5,7 +5,7 @@ use std::ops::Range;
 use pyo3::exceptions::PyException;
 use pyo3::ffi;
 use pyo3::prelude::*;
-use pyo3::types::{PyList, PyString};
+use pyo3::types::PyList;
 
 use super::{no_memory, Done, Encoder, Refusal, Step};
 use crate::etf::compact::{self, MAX_KEYS, MAX_SHAPES};
@@ -14,6 +14,7 @@ use crate::py::term::leaves;
 use crate::py::term::object::Obj;
 use crate::py::term::plans::Split;
 use crate::py::term::zones::SentZones;
+use crate::py::threads::{DictPairs, ListItems};
 
 /// Texts, constants and maps stay ordinary within this many bytes. A message that fits into a packet would gain
 /// nothing, and a shape takes time unless it repeats.
@@ -181,15 +182,15 @@ impl<'py> Encoder<'_, 'py> {
         Ok(true)
     }
 
-    /// Writes a whole dict of at most `MAX_KEYS` pairs. `dict` is `original` or a copy of it.
+    /// Writes a whole dict of at most `MAX_KEYS` pairs. `pairs` are those of `original`, or of a copy of it.
     #[inline(never)]
     pub(super) unsafe fn shaped_dict(
         &mut self,
-        dict: *mut ffi::PyObject,
+        pairs: &DictPairs,
         original: *mut ffi::PyObject,
     ) -> Tried {
         let first = self.tables().pairs.len();
-        let has_shape = self.hold_pairs(dict) && self.dict_shape(first)?;
+        let has_shape = self.hold_pairs(pairs) && self.dict_shape(first)?;
         if has_shape {
             let held = first..self.tables().pairs.len();
             self.enter(original)?;
@@ -209,25 +210,26 @@ impl<'py> Encoder<'_, 'py> {
     /// Writes a list of texts as the keys of a shape.
     #[inline(never)]
     pub(super) unsafe fn names(&mut self, names: &Bound<'py, PyAny>) -> Tried {
-        let Ok(names) = names.cast_exact::<PyList>() else {
+        if !names.is_exact_instance_of::<PyList>() {
             return Ok(false);
-        };
-        let are_texts = names
-            .iter()
-            .all(|name| name.is_exact_instance_of::<PyString>());
-        if !are_texts || !(1..=MAX_KEYS).contains(&names.len()) || self.depth_left == 0 {
+        }
+        let items = ListItems::of(self.py, names.as_ptr());
+        let count = items.len() as usize;
+        let names = || (0..count).map(|i| items.get(i as isize));
+        let are_texts = names().all(|name| ffi::PyUnicode_CheckExact(name) != 0);
+        if !are_texts || !(1..=MAX_KEYS).contains(&count) || self.depth_left == 0 {
             return Ok(false);
         }
         let first = self.tables().pairs.len();
-        for name in names {
-            let pair = (Obj::share(name.as_ptr()), Obj::share(ffi::Py_None()));
+        for name in names() {
+            let pair = (Obj::share(name), Obj::share(ffi::Py_None()));
             self.tables().pairs.push(pair);
         }
         self.out.push(compact::KEYS);
         let has_shape = self.dict_shape(first)?;
         self.tables().pairs.truncate(first);
         if has_shape {
-            self.cost.memory += LIST + ITEM * names.len();
+            self.cost.memory += LIST + ITEM * count;
         } else {
             self.out.pop();
         }
@@ -236,9 +238,8 @@ impl<'py> Encoder<'_, 'py> {
 
     /// Returns whether all keys are atoms or texts. Such keys of a dict differ in Erlang too.
     #[inline(never)]
-    unsafe fn hold_pairs(&mut self, dict: *mut ffi::PyObject) -> bool {
-        let (mut position, mut key, mut value) = (0, std::ptr::null_mut(), std::ptr::null_mut());
-        while ffi::PyDict_Next(dict, &mut position, &mut key, &mut value) != 0 {
+    unsafe fn hold_pairs(&mut self, pairs: &DictPairs) -> bool {
+        for (key, value) in pairs.iter() {
             let kind = ffi::Py_TYPE(key);
             if kind != &raw mut ffi::PyUnicode_Type && kind != self.codec.classes.atom.ptr {
                 return false;
