@@ -17,6 +17,7 @@ PYTEST_QUICK         := $(PYTEST) -m "not slow"
 PYTEST_SLOW_PATH     := TEST_FAST_PATH=off $(PYTEST) -m slow_path
 PYTEST_NEWEST_ERLANG := .ci/newest erlang -m newest_erlang
 PYTEST_NEWEST_PYTHON := .ci/newest python -m newest_python -k "not postgres"
+PYTEST_FREE_THREADED := .ci/newest free-threaded
 PYTEST_UPGRADE       := $(PYTEST) -m upgrade
 COLLECT              := --collect-only -q > $(VENV)/collect.log 2>&1 || { grep -v '^tests/.*: [0-9]*$$' $(VENV)/collect.log; exit 1; }
 logged                = > $(1) 2>&1 || { cat $(1); exit 1; }
@@ -85,6 +86,11 @@ test-allocator: setup  ## The codec's quick tests with Python's debug allocator,
 
 test-newest: test-newest-erlang test-newest-python  ## Tests with the newest Erlang, Elixir and Python of conda-forge (needs micromamba)
 
+test-free-threaded: free-threaded  ## clippy, the quick tests and all tests of threads, on Python 3.14t with the GIL off (Linux, needs micromamba)
+	.ci/newest cargo clippy --profile quick -- -D warnings
+	$(PYTEST_FREE_THREADED) -m "not slow" $(call workers,4)
+	$(PYTEST_FREE_THREADED) -m "free_threaded and slow" $(call workers,2)
+
 test-upgrade: releases erlang  ## Build the releases from the history; check their programs, their files and a rolling upgrade
 	@$(PYTEST_UPGRADE) $(call workers,3)
 
@@ -115,6 +121,8 @@ collect: setup  ## Load each stage of .ci/run in its own environment, and run no
 	@.ci/newest install
 	@$(PYTEST_NEWEST_ERLANG) $(COLLECT)
 	@$(PYTEST_NEWEST_PYTHON) $(COLLECT)
+	@.ci/newest build quick
+	@$(PYTEST_FREE_THREADED) -m free_threaded $(COLLECT)
 
 fuzz: setup  ## New random examples for all property tests, then libFuzzer (FUZZ_SECONDS=300 for each target)
 	HYPOTHESIS_PROFILE=fuzz $(BIN)/python -m pytest --timeout=0 -n auto -m hypothesis
@@ -255,7 +263,7 @@ audit: setup  ## Known vulnerabilities of the Rust and Python packages, from the
 	@# Without --strict, a package that the database doesn't know would pass.
 	$(BIN)/pip-audit --strict --no-deps --disable-pip -r $(LOCK)
 
-wheel: $(VENV)/.wheel  ## Build wheels for PyPI into dist/, and try them (some ten minutes; MACHINES="x86_64 aarch64", also musl macos windows source, or all)
+wheel: $(VENV)/.wheel  ## Build wheels for PyPI into dist/, and try them (some twenty minutes; MACHINES="x86_64 x86_64t aarch64", also musl macos windows source, or all)
 	$(BIN)/python .ci/wheel.py
 
 # Parts of the targets above. With `make --keep-going`, one part that fails doesn't hide the next.
@@ -300,6 +308,9 @@ tools: programs newest
 
 newest:
 	@.ci/newest install
+
+free-threaded: setup newest
+	@MAKEFLAGS= .ci/newest build $(or $(PROFILE),quick)
 
 releases: setup
 	@$(BIN)/python tests/upgrade/releases.py

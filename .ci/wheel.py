@@ -3,6 +3,7 @@
 ``make wheel`` calls this, on Linux. ``MACHINES`` has names of ``TARGETS``, ``source`` for a source archive, or ``all``.
 Zig links against glibc 2.17, so a wheel runs on every Linux with glibc since 2014. Zig also links for musl and macOS,
 and MinGW for Windows. A wheel for aarch64 is tried under QEMU on other machines, and the wheel for Windows under Wine.
+One wheel serves every Python with the GIL. Free-threaded Python has no stable ABI, so 3.14t gets a wheel of its own.
 PyPI can't resolve links within the repository. They get the address of ``REPOSITORY``, or of the git remote ``origin``.
 """
 
@@ -35,11 +36,16 @@ class Target(NamedTuple):
     options: list[str]  # of maturin
     tag: str  # the end of the wheel's name
     extension: str = "_native.abi3.so"
+    abi: str = "cp311-abi3"
 
 
+FREE_THREADED = "x86_64t"
 MANYLINUX = ["--zig", "--compatibility", "manylinux2014"]
 TARGETS = {
     "x86_64": Target("x86_64-unknown-linux-gnu", MANYLINUX, "x86_64"),
+    FREE_THREADED: Target(
+        "x86_64-unknown-linux-gnu", MANYLINUX, "x86_64", "_native.cpython-314t-x86_64-linux-gnu.so", "cp314-cp314t"
+    ),
     "aarch64": Target("aarch64-unknown-linux-gnu", MANYLINUX, "aarch64"),
     "musl": Target("x86_64-unknown-linux-musl", ["--zig", "--compatibility", "musllinux_1_2"], "musllinux_1_2_x86_64"),
     "macos": Target("aarch64-apple-darwin", ["--zig"], "macosx_11_0_arm64"),
@@ -48,7 +54,7 @@ TARGETS = {
 
 
 def main() -> None:
-    machines = chosen(os.environ.get("MACHINES", "x86_64 aarch64"))
+    machines = chosen(os.environ.get("MACHINES", "x86_64 x86_64t aarch64"))
     home = os.environ.get("REPOSITORY") or remote()
     if not home:
         print("no address for the links to the documentation: set REPOSITORY=https://... before you publish the wheels")
@@ -82,14 +88,15 @@ def make_source_archive(home: str) -> Path:
 
 
 def make_wheel(machine: str, home: str) -> Path:
+    python = native_python(machine)
     with tempfile.TemporaryDirectory() as directory:
-        built = build(machine, Path(directory))
+        built = build(machine, python, Path(directory))
         if home:
             complete(built, home)
         check_wheel(built, TARGETS[machine])
         wheel = Path(shutil.copy(built, DIST))
-    if machine == platform.machine():
-        try_out(wheel)
+    if python is not None:
+        try_out(wheel, python)
     elif machine == "aarch64":
         try_under_qemu(wheel)
     elif machine == "windows":
@@ -99,8 +106,18 @@ def make_wheel(machine: str, home: str) -> Path:
     return wheel
 
 
+def native_python(machine: str) -> str | None:
+    """An interpreter of this machine that can run the wheel, and has its dependencies."""
+    if machine == platform.machine():
+        return sys.executable
+    if machine != FREE_THREADED or platform.machine() != "x86_64" or not shutil.which("micromamba"):
+        return None
+    run(".ci/newest", "install")
+    return str(ROOT / os.environ.get("TEST_NEWEST", ".cache/newest") / "free-threaded/bin/python")
+
+
 def check_wheel(wheel: Path, target: Target) -> None:
-    assert wheel.match(f"*-cp311-abi3-*{target.tag}.whl"), f"{wheel.name} has the wrong tags"
+    assert wheel.match(f"*-{target.abi}-*{target.tag}.whl"), f"{wheel.name} has the wrong tags"
     assert wheel.stat().st_size < MAX_MB << 20, f"{wheel.name} has {wheel.stat().st_size >> 20} MB"
     with zipfile.ZipFile(wheel) as content:
         check_binaries(content.namelist(), expected=[f"barrel_p2p/{target.extension}"])
@@ -112,20 +129,22 @@ def check_binaries(names: list[str], *, expected: list[str]) -> None:
     assert binaries == expected, f"the package has the binaries {binaries}, and should have {expected}"
 
 
-def build(machine: str, directory: Path) -> Path:
+def build(machine: str, python: str | None, directory: Path) -> Path:
     target = TARGETS[machine]
     run("rustup", "target", "add", target.triple)
-    if machine != platform.machine():
-        print(f"the wheel for {machine} gets no profile-guided optimization: only that for this machine does")
-        return compile_wheel(target, directory / "wheel")
+    if python is None:
+        print(f"the wheel for {machine} gets no profile-guided optimization, because this machine can't run it")
+        interpreter = "python3.14t" if machine == FREE_THREADED else sys.executable  # Maturin knows it by its name.
+        return compile_wheel(target, interpreter, directory / "wheel")
     # ``maturin --pgo`` has the same phases, but Zig can't link the build that counts its branches.
     run("rustup", "component", "add", "llvm-tools")
-    counting = compile_wheel(target, directory / "counting", f"-Cprofile-generate={directory}/counts -Clinker=cc")
+    flags = f"-Cprofile-generate={directory}/counts -Clinker=cc"
+    counting = compile_wheel(target, python, directory / "counting", flags)
     shutil.unpack_archive(counting, directory / "site", "zip")
-    run(f"PYTHONPATH={directory}/site", sys.executable, ".ci/train.py")
+    run(f"PYTHONPATH={directory}/site", python, ".ci/train.py")
     profdata = output("rustc", "--print", "target-libdir") + "/../bin/llvm-profdata"
     run(profdata, "merge", "-o", f"{directory}/profile", f"{directory}/counts")
-    wheel = compile_wheel(target, directory / "wheel", f"-Cprofile-use={directory}/profile")
+    wheel = compile_wheel(target, python, directory / "wheel", f"-Cprofile-use={directory}/profile")
     # The compiler silently ignores a profile whose symbols differ from its own.
     trained = QUINN_SYMBOL.findall(output(profdata, "show", "--all-functions", f"{directory}/profile"))
     built = max(ROOT.glob(f"rust/target/{target.triple}/release/deps/libquinn_proto-*.rlib"), key=os.path.getmtime)
@@ -134,11 +153,11 @@ def build(machine: str, directory: Path) -> Path:
     return wheel
 
 
-def compile_wheel(target: Target, directory: Path, flags: str = "") -> Path:
+def compile_wheel(target: Target, python: str, directory: Path, flags: str = "") -> Path:
     how = ["--release", "--locked", "--strip", *target.options, "--target", target.triple]
     if "-Clinker" in flags:  # it links against the glibc of this machine, and is never published
         how += ["--auditwheel", "skip"]
-    run(f"RUSTFLAGS={flags}", "maturin", "build", *how, "--interpreter", sys.executable, "--out", str(directory))
+    run(f"RUSTFLAGS={flags}", "maturin", "build", *how, "--interpreter", python, "--out", str(directory))
     (wheel,) = directory.glob("*.whl")
     return wheel
 
@@ -178,12 +197,13 @@ def with_absolute_links(readme: str, home: str) -> str:
     return LINK.sub(rf"\g<0>{home}/blob/HEAD/", readme)
 
 
-def try_out(wheel: Path) -> None:
+def try_out(wheel: Path, interpreter: str) -> None:
     with tempfile.TemporaryDirectory() as directory:
-        run(sys.executable, "-m", "venv", directory)
+        run(interpreter, "-m", "venv", directory)
         python = f"{directory}/bin/python"
         install(python, wheel)
-        run_example([python], directory)
+        # Python warns if an import turns the GIL on.
+        run_example([python, "-W", "error::RuntimeWarning"], directory)
 
 
 def try_under_qemu(wheel: Path) -> None:

@@ -6,6 +6,8 @@ chooses one loop for all. A test that fails shows its loop.
 
 ``TEST_FAST_PATH=off`` lets Python do the work of the fast path, in the nodes that run within the tests' own process.
 
+``TEST_WITHOUT_GIL=1`` fails each test after which the GIL is on. Any import can turn it on.
+
 ``TEST_PAUSES=0.3`` stops each worker for 0.3 s at random moments. It finds tests that depend on the speed of a machine.
 """
 
@@ -92,6 +94,13 @@ def random_pauses() -> Iterator[None]:
     with subprocess.Popen([sys.executable, "-P", pauses.__file__, os.environ["TEST_PAUSES"]]) as pauser:
         yield
         pauser.send_signal(signal.SIGINT)
+
+
+@pytest.fixture(autouse=True)
+def gil_stays_off() -> Iterator[None]:
+    yield
+    if "TEST_WITHOUT_GIL" in os.environ:
+        assert not sys._is_gil_enabled()
 
 
 @pytest.fixture(autouse=True)

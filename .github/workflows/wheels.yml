@@ -15,7 +15,7 @@ jobs:
         # Only the wheel for the runner's own machine can be optimized with a profile.
         include:
           - runner: ubuntu-24.04
-            machines: x86_64 musl windows macos source
+            machines: x86_64 x86_64t musl windows macos source
           - runner: ubuntu-24.04-arm
             machines: aarch64
     runs-on: ${{ matrix.runner }}

@@ -5,6 +5,7 @@ A test gets such a marker from its folder, or from ``pytest.mark`` in its file.
 
 from __future__ import annotations
 
+import os
 import re
 from functools import cache
 from pathlib import Path
@@ -18,6 +19,7 @@ FOLDERS = {
     "slow_path": ["unit/process"],
     "slow": [],
     "newest_erlang": [],
+    "free_threaded": [],
     "newest_python": [f"{kind}/{part}" for kind in ("unit", "cluster") for part in ("process", "entities", "node")],
     "portable": [
         *(f"unit/{part}" for part in ("term", "process", "entities")),
@@ -34,6 +36,8 @@ EXCEPTIONS = {
     TESTS / "cluster" / "entities" / "test_rolling_update.py": "portable",  # the harness of tests/upgrade needs Unix
 }
 SLOW_FILE = re.compile(rb"^pytestmark = .*mark\.slow\b", re.MULTILINE)
+#: The second QUIC stack needs its pinned version of aioquic, which has no build for free-threaded Python.
+USES_AIOQUIC = re.compile(rb"^from (aioquic|foreign|harness\.distribution\.beside_foreign)\b", re.MULTILINE)
 
 
 @cache
@@ -56,7 +60,10 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
         return True
     if collection_path == TESTS / "windows" and stage != "wine":
         return True
-    if config.getoption("markexpr") == "not slow" and collection_path.match("test_*.py"):
+    is_test_file = collection_path.match("test_*.py")
+    if "TEST_WITHOUT_GIL" in os.environ and is_test_file and USES_AIOQUIC.search(collection_path.read_bytes()):
+        return True
+    if config.getoption("markexpr") == "not slow" and is_test_file:
         return True if SLOW_FILE.search(collection_path.read_bytes()) else None
     if stage not in FOLDERS or not collection_path.is_relative_to(TESTS):  # pytest also asks about .venv and .cache
         return None

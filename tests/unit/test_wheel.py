@@ -49,7 +49,7 @@ def test_a_wheel_with_a_second_binary_is_refused(tmp_path: Path, stray: str) -> 
 
 
 def test_an_unknown_machine_is_refused_with_the_known_names() -> None:
-    with pytest.raises(SystemExit, match="x86_64 aarch64 musl macos windows source"):
+    with pytest.raises(SystemExit, match="x86_64 x86_64t aarch64 musl macos windows source"):
         SCRIPT["chosen"]("x86_64 win32")
 
 
