@@ -96,7 +96,15 @@ def test_the_tests_that_security_claims_rest_on_exist() -> None:
 
 
 #: The pages in docs/internals that continue the manual.
-INTERNALS_FOR_USERS = {"erlang-peers", "files", "further-limits", "older-releases", "rare-cases", "thresholds"}
+INTERNALS_FOR_USERS = {
+    "erlang-peers",
+    "files",
+    "further-limits",
+    "older-releases",
+    "platforms",
+    "rare-cases",
+    "thresholds",
+}
 
 
 def test_the_search_finds_all_pages_for_users() -> None:
