@@ -243,6 +243,31 @@ async def test_siblings_keep_each_others_middleware(cluster, kind, plugin):
         assert runs == ["permissions", "audit", "logging"]
 
 
+@pytest.mark.parametrize(("name", "labels"), [(None, ["a", "a"]), ("plugin", ["a", "b"])])
+@pytest.mark.parametrize("kind", [Supervisor, DynamicSupervisor])
+async def test_a_child_that_is_added_again_replaces_its_middleware(cluster, kind, name, labels):
+    node = await cluster.node("alice")
+    runs = []
+    async with node.process():
+        supervisor = await kind.start_link()
+        for label in labels:
+            spec = ChildSpec("x", (Plugin, (node, runs, label)), name=name, restart="temporary")
+            await kill(await kind.start_child(supervisor, spec))
+            assert await middleware_of_a_call(runs) == [label]
+
+
+async def test_a_deleted_child_may_return_with_other_arguments(cluster):
+    node = await cluster.node("alice")
+    runs = []
+    async with node.process():
+        supervisor = await Supervisor.start_link()
+        for label in "old", "new":
+            await Supervisor.start_child(supervisor, ChildSpec("x", (Plugin, (node, runs, label))))
+            assert await middleware_of_a_call(runs) == [label]
+            await Supervisor.terminate_child(supervisor, "x")
+            await Supervisor.delete_child(supervisor, "x")
+
+
 async def test_a_restarted_supervisor_gives_each_child_its_own_middleware_back(cluster):
     class Plugins(Supervisor):
         async def init(self):

@@ -23,18 +23,24 @@ class Lineage(Struct, frozen=True, eq=False):
     Attributes:
         parent: The lineage of the supervisor, or of the child that has started the supervisor.
         identity: What identifies the child after a restart of its supervisor.
+        job: Tells the temporary children of one supervisor apart, which may use one id in turn.
     """
 
     runtime: Runtime
     supervisor: Pid
     parent: Lineage | None
     identity: tuple[Any, ...]
+    job: object
 
     def continues(self, earlier: Lineage) -> bool:
-        """Whether both stand for one child, whose supervisors may have been restarted."""
+        """Whether both stand for one child. It may have been added again, or its supervisors restarted."""
         if self is earlier:
             return True
-        if earlier.runtime.runs(earlier.supervisor) or not _are_equal(self.identity, earlier.identity):
+        if not _are_equal(self.identity, earlier.identity):
+            return False
+        if self.supervisor == earlier.supervisor:
+            return _are_equal(self.job, earlier.job)
+        if earlier.runtime.runs(earlier.supervisor):
             return False
         if self.parent is None or earlier.parent is None:
             return self.parent is earlier.parent

@@ -88,10 +88,13 @@ class Supervision:
 
     # --- starts and restarts ------------------------------------------------------------------------------------------
 
-    def new_child(self, spec: ChildSpec, identity: Any) -> Child:
-        """``identity`` tells the child from its siblings after a restart of this supervisor."""
+    def new_child(self, spec: ChildSpec, *, has_unique_id: bool) -> Child:
+        """Make a child. Its lineage identifies it by its id, or else by its local name, or else by its whole spec."""
         process = self._process
-        lineage = Lineage(process.runtime, process.pid, inherited_lineage.get(), (process.name, self.title, identity))
+        name_or_spec = spec.name if isinstance(spec.name, str) else spec  # The instances of a pool share their name.
+        identity = (process.name, self.title, spec.id if has_unique_id else name_or_spec)
+        job = name_or_spec if spec.restart == "temporary" else None
+        lineage = Lineage(process.runtime, process.pid, inherited_lineage.get(), identity, job)
         return Child(spec, lineage)
 
     async def start(self, child: Child) -> None:
