@@ -706,7 +706,23 @@ async def test_a_listener_ends_if_the_task_that_entered_it_fails_or_is_cancelled
 
 
 @on_a_node
-async def test_so_does_the_listener_of_a_process_that_is_killed(node):
+async def test_a_listener_on_a_shared_exit_stack_outlives_the_request_that_entered_it(node):
+    entered = []
+
+    async def first_request():
+        entered.append(await stack.enter_async_context(node.pubsub.listen("a")))
+        raise OSError("the browser has left")
+
+    async with AsyncExitStack() as stack:
+        with suppress(OSError):
+            await plain_task(first_request())
+        await asyncio.sleep(1)
+        node.pubsub.broadcast("a", 1)
+        assert await anext(entered[0], "ended") == 1
+
+
+@on_a_node
+async def test_a_listener_in_a_generator_ends_if_its_process_is_killed(node):
     items = pass_on(node.pubsub.listen("a"))
 
     async def enter():

@@ -10,6 +10,7 @@ import asyncio
 import inspect
 from _thread import get_ident
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext
 from functools import partial
 from types import CodeType
 from typing import Any, Final, Self
@@ -46,7 +47,7 @@ def listening(
         wake = partial(_wake, process)
         runtime.on_stopped[wake] = None
         try:
-            with _ending_with_failed_task(process, owner):
+            with _ending_with_failed_task(process, owner) if is_in_generator else nullcontext():
                 yield Listener(process, owner, unwrap, raises_exit=is_in_generator)
         finally:
             del runtime.on_stopped[wake]
@@ -87,9 +88,10 @@ class _GeneratorBlock(Block):
 
 @contextmanager
 def _ending_with_failed_task(process: Process, owner: Process | None) -> Iterator[None]:
-    """A block can outlive its task: Starlette leaves the generator of a response to the garbage collector.
+    """A generator's block can outlive its task: Starlette leaves a response's generator to the garbage collector.
 
-    A task that returns may have left the block open on purpose, as a start-up hook does.
+    A task that returns may have left the block open on purpose, as a start-up hook does. Outside of a generator, that
+    also holds for a task that fails. It may have entered the block for the whole program, through an exit stack.
     """
     task = process.task
     if task is None:
