@@ -19,7 +19,7 @@ log = logging.getLogger("barrel_p2p.term")
 def check_contents(value: list[Any] | dict[Any, Any]) -> None:
     """The codec calls this for each object of such a subclass, unless the class is registered."""
     kind: type = type(value)
-    if not _has_own_iteration(kind) or was_told(kind, "contents"):
+    if not _has_own_view(kind) or was_told(kind, "contents"):
         return
     if _shows_other_items(value) and is_first(kind, "contents"):
         base = "list" if isinstance(value, list) else "dict"
@@ -29,21 +29,26 @@ def check_contents(value: list[Any] | dict[Any, Any]) -> None:
 
 
 @lru_cache(1024)
-def _has_own_iteration(kind: Any) -> bool:
+def _has_own_view(kind: Any) -> bool:
     if issubclass(kind, list):
-        return kind.__iter__ is not list.__iter__
-    base = OrderedDict if issubclass(kind, OrderedDict) else dict
-    return kind.__iter__ is not base.__iter__ or kind.items is not base.items
+        return kind.__len__ is not list.__len__
+    return kind.__len__ is not dict.__len__ or _has_own_items(kind)
+
+
+def _has_own_items(kind: Any) -> bool:
+    return kind.items is not dict.items and kind.items is not OrderedDict.items
 
 
 def _shows_other_items(value: list[Any] | dict[Any, Any]) -> bool:
-    """One further item is enough to tell, and the iterator may never end."""
+    """It doesn't iterate over the value itself, because that may consume the items."""
     try:
         if isinstance(value, list):
-            items = list.copy(value)
-            return list(islice(value, len(items) + 1)) != items
+            return len(value) != list.__len__(value)
+        if len(value) != dict.__len__(value):
+            return True
+        if not _has_own_items(type(value)):
+            return False
         pairs = dict(dict.items(value))
-        limit = len(pairs) + 1
-        return set(islice(value, limit)) != pairs.keys() or dict(islice(value.items(), limit)) != pairs
+        return dict(islice(value.items(), len(pairs) + 1)) != pairs  # The iterator may never end.
     except Exception:  # The class's own code has failed, which must not fail the send.
         return False

@@ -17,10 +17,22 @@ class LastValues(dict):
         return ((key, values[-1]) for key, values in super().items())
 
 
-class Endless(list):
-    def __iter__(self):
+class Endless(dict):
+    def items(self):
         while True:
-            yield 1
+            yield "a", 1
+
+
+class DrainingList(list):
+    def __iter__(self):
+        while self:
+            yield self.pop()
+
+
+class DrainingDict(dict):
+    def __iter__(self):
+        while self:
+            yield self.popitem()[0]
 
 
 class Sorted(dict):
@@ -29,13 +41,13 @@ class Sorted(dict):
 
 
 class Broken(list):
-    def __iter__(self):
+    def __len__(self):
         raise RuntimeError
 
 
 @pytest.mark.parametrize(
     ("value", "stored"),
-    [(Errors(["wrong"]), []), (LastValues(a=[1]), {"a": [1]}), (Endless(), [])],
+    [(Errors(["wrong"]), []), (LastValues(a=[1]), {"a": [1]}), (Endless(), {})],
     ids=["Errors", "LastValues", "Endless"],
 )
 def test_other_items_get_one_warning(caplog, value, stored):
@@ -50,3 +62,10 @@ def test_the_same_items_get_no_warning(caplog):
         assert encode(value) == encode(dict(dict.items(value)))
     assert encode(Broken([1])) == encode([1])
     assert not warnings_in(caplog)
+
+
+@pytest.mark.parametrize(("kind", "stored"), [(DrainingList, [1, 2]), (DrainingDict, {"a": 1})])
+def test_the_check_consumes_no_items(kind, stored):
+    value = kind(stored)
+    assert encode(value) == encode(stored)
+    assert value == stored
