@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from barrel_p2p import NodeDown, receive, send, spawn
+from barrel_p2p import Atom, GenServer, ImproperList, NodeDown, monitor, receive, self_pid, send, spawn
+from barrel_p2p.process.current import current_process
 from barrel_p2p.testing.world import connection
 from harness.logs import warnings_of
 from harness.stories import story
@@ -170,3 +171,30 @@ async def test_a_stop_beside_a_silent_peer_warns_of_no_loss_if_the_programs_mess
     await alice.stop()
     assert not warnings_of(world, LOSS)
     assert not warnings_of(world, "is held up by its last messages")
+
+
+@story
+async def test_a_stop_warns_of_no_call_whose_reply_is_under_way(world):
+    class Photos(GenServer):
+        async def handle_call(self, request, from_):
+            await asyncio.sleep(1)
+            return bytes(600_000)
+
+    async def call_as_erlang_does():
+        ref = monitor(server)
+        runtime = current_process().runtime
+        runtime.aliases[ref._etf] = current_process()
+        send(server, (Atom("$gen_call"), (self_pid(), ImproperList((Atom("alias"),), ref)), "get"))
+        _, reply = await receive()
+        replies.append(len(reply))
+
+    alice, bob = await world.cluster(2, drain_timeout_ms=2000)
+    replies = []
+    server = await alice.run(Photos.start)
+    world.link(alice, bob).bandwidth = 200_000
+    await bob.run(spawn, call_as_erlang_does)
+    await asyncio.sleep(0.5)
+    await alice.stop()
+    await asyncio.sleep(1)
+    assert replies == [600_000]
+    assert not [line for line in world.log if "unanswered calls" in line.text]
