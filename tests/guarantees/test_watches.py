@@ -706,6 +706,25 @@ async def test_a_listener_ends_if_the_task_that_entered_it_fails_or_is_cancelled
 
 
 @on_a_node
+async def test_a_generator_that_was_passed_on_keeps_its_listener_until_its_reader_ends(node):
+    items = pass_on(node.pubsub.listen("a"))
+    readers = []
+
+    async def first_request():
+        await anext(items)
+        readers.append(plain_task(anext(items, "ended")))
+        raise OSError("the browser has left")
+
+    with suppress(OSError):
+        await plain_task(first_request())
+    await asyncio.sleep(1)
+    node.pubsub.broadcast("a", 1)
+    assert await readers[0] == 1
+    await asyncio.sleep(1)
+    assert await collect(items) == []
+
+
+@on_a_node
 async def test_a_listener_on_a_shared_exit_stack_outlives_the_request_that_entered_it(node):
     entered = []
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import weakref
 from _thread import get_ident
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
@@ -47,8 +48,9 @@ def listening(
         wake = partial(_wake, process)
         runtime.on_stopped[wake] = None
         try:
-            with _ending_with_failed_task(process, owner) if is_in_generator else nullcontext():
-                yield Listener(process, owner, unwrap, raises_exit=is_in_generator)
+            listener = Listener(process, owner, unwrap, is_in_generator=is_in_generator)
+            with _ending_with_failed_task(listener, owner) if is_in_generator else nullcontext():
+                yield listener
         finally:
             del runtime.on_stopped[wake]
             wake()  # The end of the process would cancel a reader in another task.
@@ -87,12 +89,15 @@ class _GeneratorBlock(Block):
 
 
 @contextmanager
-def _ending_with_failed_task(process: Process, owner: Process | None) -> Iterator[None]:
+def _ending_with_failed_task(listener: Listener, owner: Process | None) -> Iterator[None]:
     """A generator's block can outlive its task: Starlette leaves a response's generator to the garbage collector.
 
     A task that returns may have left the block open on purpose, as a start-up hook does. Outside of a generator, that
     also holds for a task that fails. It may have entered the block for the whole program, through an exit stack.
+
+    The failed task may have passed the generator on to a task that still reads. The listener then ends with that task.
     """
+    process = listener.process
     task = process.task
     if task is None:
         yield
@@ -102,8 +107,13 @@ def _ending_with_failed_task(process: Process, owner: Process | None) -> Iterato
     def end_if_failed(ended: asyncio.Task[Any]) -> None:
         has_raised = bool(ended.get_stack(limit=1))  # ``exception()`` would keep asyncio from logging the error.
         has_crashed = spawned is not None and spawned.exit_reason != NORMAL  # The task of a process raises nothing.
-        if ended.cancelled() or has_raised or has_crashed:
+        if not (ended.cancelled() or has_raised or has_crashed):
+            return
+        reader = listener._running_reader()
+        if reader is None:
             _end(process)
+        else:
+            reader.add_done_callback(lambda _: _end(process))
 
     task.add_done_callback(end_if_failed)
     try:
@@ -133,17 +143,20 @@ class Listener:
     Args:
         owner: The process in which the block runs, if there is one.
         unwrap: Turns a message of the mailbox into an item.
-        raises_exit: Whether a read raises ``Exit`` after an exit signal, because no cancellation reports it.
+        is_in_generator: A read then raises ``Exit`` after an exit signal, because no cancellation reports it.
     """
 
-    __slots__ = ("_owner", "_raises_exit", "_runtime", "_unwrap", "process")
+    __slots__ = ("_is_in_generator", "_owner", "_reader", "_runtime", "_unwrap", "process")
 
-    def __init__(self, process: Process, owner: Process | None, unwrap: Unwrap | None, *, raises_exit: bool) -> None:
+    def __init__(
+        self, process: Process, owner: Process | None, unwrap: Unwrap | None, *, is_in_generator: bool
+    ) -> None:
         self.process: Final = process
         self._runtime = process.runtime
         self._owner = owner
         self._unwrap = unwrap
-        self._raises_exit = raises_exit
+        self._is_in_generator = is_in_generator
+        self._reader: weakref.ref[asyncio.Task[Any]] | None = None  # the latest one, in a generator
 
     def __aiter__(self) -> Self:
         return self
@@ -154,6 +167,8 @@ class Listener:
         owner = self._owner
         if get_ident() != runtime.thread:
             runtime_of(runtime)  # raises
+        if self._is_in_generator:
+            self._note_reader()
         if owner is not None and owner.gates and owner.task is asyncio.current_task():
             await owner.wait_for_gates()  # A loop that passes its messages on gets backpressure, as in ``receive``.
         if runtime.now() >= process.slice_end:
@@ -163,7 +178,7 @@ class Listener:
         elif process.should_yield():
             self._begin_slice()  # before the pause, which may be cancelled each time
             await asyncio.sleep(0)
-        while not process.mailbox or (self._raises_exit and process.status != RUNNING):
+        while not process.mailbox or (self._is_in_generator and process.status != RUNNING):
             await self._wait()
         message = process.mailbox.popleft()
         process.taken += 1
@@ -177,9 +192,17 @@ class Listener:
         if self.process.status == RUNNING:  # Else the end of the block must still raise ``Exit``.
             _end(self.process)
 
+    def _note_reader(self) -> None:
+        task = asyncio.current_task(self._runtime.loop)
+        self._reader = None if task is None else weakref.ref(task)  # It may hold an error, whose traceback leads here.
+
+    def _running_reader(self) -> asyncio.Task[Any] | None:
+        task = None if self._reader is None else self._reader()
+        return None if task is None or task.done() else task
+
     async def _wait(self) -> None:
         process = self.process
-        if self._raises_exit and process.status == EXITING:
+        if self._is_in_generator and process.status == EXITING:
             await raise_next_turn(exit_of(process))
         if process.status != RUNNING or self._runtime.has_stopped:
             await raise_next_turn(StopAsyncIteration())
