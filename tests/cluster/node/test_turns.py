@@ -134,3 +134,13 @@ def test_a_node_starts_again_in_another_event_loop(tmp_path):
 
     asyncio.run(run())
     asyncio.run(run())
+
+
+async def test_a_node_that_starts_again_answers_rpcs(cluster):
+    alice, bob = (Node(f"{name}@127.0.0.1", **cluster.options(name)) for name in ("alice", "bob"))
+    alice.export(abs, module="math", name="abs")
+    async with bob:
+        for _ in range(2):
+            async with alice:
+                await alice.connect(bob.name)
+                assert await bob.rpc(alice.name, "math", "abs", [-1]) == 1

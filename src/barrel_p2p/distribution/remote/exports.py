@@ -49,6 +49,10 @@ class Exports:
         self._arities: dict[tuple[str, str], range] = {}  # of the functions that were called
         self._takes_calls = True
 
+    def accept_calls(self) -> None:
+        """Undo ``refuse_calls``, because the exports outlive a stop and their node may start again."""
+        self._takes_calls = True
+
     def refuse_calls(self) -> None:
         """Run only casts from now on, because the stopping node might not deliver a result."""
         self._takes_calls = False
