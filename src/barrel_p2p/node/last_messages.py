@@ -77,7 +77,7 @@ class _Untaken:
 async def _flush_to(kernel: Kernel, peer: Atom, limit_s: float) -> None:
     untaken = _Untaken(kernel, peer)
     give_up_at = kernel.now() + FLUSH_S
-    report = kernel.call_at(give_up_at + SAMPLE_S, _report_delay, kernel, peer)
+    report = kernel.call_at(give_up_at + SAMPLE_S, _report_delay, kernel, peer, untaken)
     ping = start_task(kernel.ping(peer, limit_s))
     try:
         while not ping.done() and (now := kernel.now()) < give_up_at:
@@ -91,7 +91,9 @@ async def _flush_to(kernel: Kernel, peer: Atom, limit_s: float) -> None:
         _warn(kernel, peer, untaken.bytes, is_stalled=ping.cancelled())
 
 
-def _report_delay(kernel: Kernel, peer: Atom) -> None:
+def _report_delay(kernel: Kernel, peer: Atom, untaken: _Untaken) -> None:
+    if untaken.bytes == 0:  # The peer has everything, and is only too busy to answer the ping.
+        return
     text = "the stop of %s is held up by its last messages, which %s takes slowly"
     log.warning(text, kernel.name, peer, extra={"peer": peer})
 

@@ -198,3 +198,13 @@ async def test_a_stop_warns_of_no_call_whose_reply_is_under_way(world):
     await asyncio.sleep(1)
     assert replies == [600_000]
     assert not [line for line in world.log if "unanswered calls" in line.text]
+
+
+@story
+async def test_a_busy_peer_that_has_taken_everything_is_not_reported_as_slow(world):
+    alice, bob = await world.cluster(2)
+    world.link(alice, bob).latency_ms = 150
+    bob.block(8)
+    await alice.run(send, ("log", bob.name), "bye")
+    await alice.stop()
+    assert not warnings_of(world, "is held up by its last messages")
