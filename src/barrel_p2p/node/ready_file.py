@@ -40,7 +40,7 @@ class ReadyFile(NodeService):
         self._path = path
         self._is_ready = is_ready
         self._is_client = is_client
-        self._lock_path = path.with_name(f".{path.name}.barrel-lock")
+        self._lock_path = path.parent / f".{path.name}.barrel-lock"
         self._lock: int | None = None
         self._refused = False
         self._exists = False

@@ -67,6 +67,12 @@ def test_a_place_that_cannot_be_written_is_an_error(tmp_path: Path) -> None:
         asyncio.run(node.start())
 
 
+def test_the_current_directory_is_no_ready_file(tmp_path: Path) -> None:
+    node = Node("alice@127.0.0.1", data_dir=tmp_path / "alice", discovery_dir=None, ready_file=".")
+    with pytest.raises(ConfigError, match="ready_file: can't replace"):
+        asyncio.run(node.start())
+
+
 class Cart(GenServer):
     async def init(self, key: str, state: object = None) -> None: ...
 
