@@ -2,17 +2,19 @@
 
 import asyncio
 import functools
+import socket
 
 import pytest
 from cryptography import x509
 
-from barrel_p2p import AuthError, HandshakeError, Node
+from barrel_p2p import AuthError, HandshakeError, Node, NotConnected
 from harness.net.authority import Authority
 from harness.net.discovery import resolving
 from harness.net.ports import reserve_port
 
 FIRST, SECOND = "127.0.0.2", "127.0.0.3"
 SEED = "seed@seed.test"
+NEVER_MS = 600_000
 
 
 @pytest.fixture(autouse=True)
@@ -109,3 +111,25 @@ async def test_the_epmd_of_each_address_is_asked(cluster, epmd, first_knows_the_
         ):
             await web.connect(SEED)
         assert web.nodes() == [SEED]
+
+
+async def test_a_silent_second_address_does_not_hold_back_a_refusal(cluster):
+    port = reserve_port()
+    async with (
+        node(cluster, SEED, FIRST, port, trust_mode="strict"),
+        node(cluster, "web@web.test", "127.0.0.4", port, setup_timeout_ms=NEVER_MS) as web,
+    ):
+        with socket.socket(type=socket.SOCK_DGRAM) as silent:
+            silent.bind((SECOND, port))
+            with pytest.raises(AuthError):
+                await asyncio.wait_for(web.connect(SEED), 30)
+
+
+async def test_a_silent_second_epmd_does_not_hold_back_the_answer_of_the_first(cluster, epmd):
+    options = {"proto_dist": "inet_tcp", "epmd_port": epmd.port, "setup_timeout_ms": NEVER_MS}
+    async with (
+        node(cluster, "web@web.test", FIRST, 0, **options) as web,
+        await asyncio.start_server(functools.partial(tell_port, None), FIRST, epmd.port),
+    ):
+        with socket.create_server((SECOND, epmd.port)), pytest.raises(NotConnected, match="does not know seed"):
+            await asyncio.wait_for(web.connect(SEED), 30)

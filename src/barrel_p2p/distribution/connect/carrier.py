@@ -30,7 +30,7 @@ from barrel_p2p.distribution.flags import DEFAULT, Flags
 from barrel_p2p.errors import BarrelError, NotConnected
 from barrel_p2p.net.connection import Connection
 from barrel_p2p.net.discovery.dns import HostResolver
-from barrel_p2p.net.discovery.lookup import Found, addresses_of, resolved
+from barrel_p2p.net.discovery.lookup import FURTHER_ADDRESS_S, Found, addresses_of, resolved
 from barrel_p2p.net.discovery.slots import Slot
 from barrel_p2p.net.inbox import Scheduler
 from barrel_p2p.net.quic import QuicTransport
@@ -102,7 +102,7 @@ class Carrier(ABC):
         untried, attempt.untried = attempt.untried, []
         with self._counts.connecting():
             if untried:
-                reached = await self._connect_to_any(attempt.name, Found(untried))
+                reached = await self._connect_after_refusal(attempt.name, untried)
             else:
                 reached = await self._connect(attempt.name)
         attempt.untried = reached.untried
@@ -164,6 +164,21 @@ class Carrier(ABC):
             reached = await self._dials.run(name, found, self._connect_with_hint(name, found))
             if reached is not None:
                 return reached
+
+    async def _connect_after_refusal(self, name: Atom, untried: list[Address]) -> Reached:
+        """The refusal may be the node's own answer, so a silent address must not hold it back for long."""
+        failure = NotConnected(f"no further address of {name} answers", "no_answer")
+        for index, address in enumerate(untried):
+            try:
+                async with asyncio.timeout(FURTHER_ADDRESS_S):
+                    connection, _ = await self._connect_to_any(name, Found([address]))
+            except TimeoutError:
+                continue
+            except NotConnected as error:
+                failure = error  # It may say that the node is busy, and the attempt then starts again.
+            else:
+                return Reached(connection, untried[index + 1 :])
+        raise failure
 
     async def _lookup_or_hint(self, name: Atom) -> Found:
         """Name servers also cache the answer that a name doesn't exist."""

@@ -16,7 +16,7 @@ from itertools import count
 
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.net.discovery.dns import resolve_host
-from barrel_p2p.net.discovery.lookup import Resolver, addresses_of
+from barrel_p2p.net.discovery.lookup import FURTHER_ADDRESS_S, Resolver, addresses_of
 from barrel_p2p.options import Address
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.platform.forks import keep_from_children
@@ -68,10 +68,11 @@ class Epmd:
         """
         addresses = await self.resolve(host, UNASKED)
         failures = []
-        answered = []
+        answered: list[str] = []
         for index, (address, _) in enumerate(addresses):
             try:
-                port = await self._port_please(alive, address)
+                async with asyncio.timeout(FURTHER_ADDRESS_S if answered else None):
+                    port = await self._port_please(alive, address)
             except (OSError, NotConnected) as error:
                 failures.append(f"no epmd answers at {address}:{self.port} ({_why(error)})")
                 continue

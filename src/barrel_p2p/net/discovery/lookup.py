@@ -39,6 +39,9 @@ Resolver = Callable[[str], Awaitable[list[str]]]
 
 DEFAULT_PORT = 4433  # the Erlang library's
 BACKEND_TIMEOUT = 5.0  # seconds for the user's function
+# Seconds for each further address of a host, once an earlier address has refused. They allow for one lost packet, and
+# the refusal still reaches a call within its default timeout.
+FURTHER_ADDRESS_S = 2.0
 MAX_ADDRESSES = 64  # of one answer; to bound the dials that an answer can cause
 
 NAME = "its name"  # the last place
