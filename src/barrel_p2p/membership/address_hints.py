@@ -53,9 +53,12 @@ class AddressHints:
         self._table = table
         self._hints: dict[_Run, _Hint] = {}  # the latest last
         self._expiries = Timers(kernel)  # by run
+        # A hook may know only the configured addresses, and a hint must not lead around its relay.
+        self._dials_hints = not kernel.options.over_tcp and kernel.options.on_address is None
+        if self._dials_hints:
+            kernel.carrier.hint_for = self.address_of
         if not kernel.options.over_tcp:
             kernel.serve(NAME, self._received)
-            kernel.carrier.hint_for = self.address_of
             overlay.listen(self._view_changed)
 
     def stop(self) -> None:
@@ -102,7 +105,8 @@ class AddressHints:
             return False
         self._hints[run] = _Hint(address, self._kernel.now() + left_s)
         self._expiries.start(run, left_s, self._hints.pop, run)
-        self._kernel.carrier.hint_arrived(run.node, address)
+        if self._dials_hints:
+            self._kernel.carrier.hint_arrived(run.node, address)
         return True
 
     def _pass_on(self, runs: list[_Run], *, source: Atom) -> None:

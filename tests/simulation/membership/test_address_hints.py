@@ -43,6 +43,18 @@ async def test_a_hint_reaches_members_clients_and_newcomers_and_expires(world):
 
 
 @story
+async def test_a_node_that_chooses_its_own_paths_passes_hints_on_but_dials_none(world):
+    first = await world.start("first")
+    hooked = await world.start("hooked", contact_nodes=[first.name], on_address=lambda _, address: address)
+    await world.until(lambda: hooked.node.ready, within=5)
+    third = await world.start("third", contact_nodes=[hooked.name])
+    await world.until(lambda: third.node.ready, within=5)
+    await tell(first, hooked, [(POD, 7, *ADDRESS, 10)])
+    assert hint_of(hooked) is None
+    assert hint_of(third) == ADDRESS
+
+
+@story
 async def test_the_hint_of_the_latest_run_counts_until_that_run_has_ended(world):
     first, second = await world.cluster(2)
     pod = await world.start(POD, contact_nodes=[first.name])
