@@ -263,7 +263,7 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     except ImportError:
         return None
     if loses_wakeups(uvloop.Loop):
-        log.warning("uvloop %s loses wake-ups without the GIL, so it isn't used. Upgrade it", uvloop.__version__)
+        log.warning("the installed uvloop loses wake-ups without the GIL, so it isn't used. Install 0.23 or later")
         return None
     return uvloop.new_event_loop
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextvars import Context
+from functools import partial
 from typing import Any, TypeVar
 
 from barrel_p2p.process.current import HasRuntime, runtime_of
@@ -46,7 +48,7 @@ async def offload(function: Callable[..., Result], /, *args: Any, node: HasRunti
     job = Job(runtime.workers, function, args)
     variables = runtime.fresh_variables()  # pickling runs the program's code
     # A new thread of the pool must not inherit this caller's variables, and keep them alive.
-    running = Context().run(runtime.workers.threads.submit, variables.run, job.run)
+    running: Future[Any] = Context().run(runtime.workers.threads.submit, partial(variables.run, job.run))
     try:
         result: Result = await asyncio.wrap_future(running)
         return result
