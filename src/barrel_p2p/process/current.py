@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Protocol
 
 from barrel_p2p.errors import NotInProcess
-from barrel_p2p.support.threads import is_context_inherited
+from barrel_p2p.support.threads import THREADS_INHERIT_CONTEXT, is_context_inherited
 
 if TYPE_CHECKING:
     from barrel_p2p.process.process import Process
@@ -87,7 +87,7 @@ def runtime_anywhere(node: Any) -> Runtime:
         process = current.get()
         if process is None:
             raise NotInProcess(f"{_NO_PROCESS}, or give node=")
-        if get_ident() != process.runtime.thread and is_context_inherited():
+        if THREADS_INHERIT_CONTEXT and get_ident() != process.runtime.thread and is_context_inherited():
             process.runtime.once.warning(_INHERITED_NODE)
         return process.runtime
     runtime: Runtime = getattr(node, "_runtime", node)

@@ -16,8 +16,8 @@ PAUSE_S: Final = 0.0001  # long enough for a thread that waits for the GIL to wa
 INTERVAL_S: Final = 0.001  # between two pauses; the resolution of the loop's timers
 BACKOFF: Final = 0.05  # of the time so far, if that is a longer interval. A minute's wait thus costs 180 pauses
 MIN_UVLOOP_WITHOUT_GIL: Final = (0, 23)  # Earlier versions count their waiting callbacks without a lock.
+THREADS_INHERIT_CONTEXT: Final = bool(getattr(sys.flags, "thread_inherit_context", False))
 
-_THREADS_INHERIT: Final = bool(getattr(sys.flags, "thread_inherit_context", False))
 _probe: Final[ContextVar[object]] = ContextVar("barrel_p2p_probe")
 
 
@@ -53,7 +53,7 @@ def is_context_inherited() -> bool:
 
     A function of ``asyncio.to_thread`` doesn't, because it enters a context of its own.
     """
-    if not _THREADS_INHERIT:
+    if not THREADS_INHERIT_CONTEXT:
         return False
     inherited: Context | None = getattr(threading.current_thread(), "_context", None)
     # Python doesn't reveal the current context. But a change shows only in that one.

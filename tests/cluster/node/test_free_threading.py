@@ -20,8 +20,6 @@ from harness.waiting import until
 
 pytestmark = pytest.mark.free_threaded
 
-THREADS_INHERIT = getattr(sys.flags, "thread_inherit_context", False)
-
 
 class Keeper(GenServer):
     async def init(self):
@@ -127,7 +125,7 @@ async def test_a_new_thread_learns_to_name_its_node(as_process, caplog):
     await asyncio.to_thread(send, me, "from a worker")
     assert await receive(timeout=10) == "from a worker"
     assert not caplog.records
-    if THREADS_INHERIT:
+    if getattr(sys.flags, "thread_inherit_context", False):
         await in_new_thread(lambda: send(me, "from a new thread"))
         assert await receive(timeout=10) == "from a new thread"
         assert "Give node=" in caplog.text
