@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 from typing import Any, Final
 
-from barrel_p2p._native import holds_only
+from barrel_p2p._native import has_gil, holds_only
 from barrel_p2p.term import models
 from barrel_p2p.term.models import FIELDS_SET, is_same, plain, unchanged
 
@@ -64,6 +64,9 @@ class SimpleModel:
         parts = tuple(held.values())
         attributes = held
         if not holds_only(parts, unchanged):
+            if not has_gil():
+                held = models.snapshot(held)
+                parts = tuple(held.values())
             parts = plain(parts)
             attributes = plain(held)  # a second copy, because the validator of a field may change its input
         if given is not None:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from itertools import count
 from time import monotonic
 
+import pydantic
 import pytest
 
 from barrel_p2p import Atom, Pid, sendable
@@ -33,6 +34,14 @@ class Tags(set):
 @dataclass
 class Shelf:
     items: list
+
+
+@sendable("Threads.Stock")
+class Stock(pydantic.BaseModel):
+    turn: int
+    items: list[str]
+    shelves: dict[int, list[int]]
+    tags: set[str]
 
 
 def replace_items(shared, turn):
@@ -143,6 +152,25 @@ def test_a_container_is_taken_as_it_was_at_one_moment(container):
             for way, copy_of in COPIES.items():
                 copy = copy_of(shared)
                 assert is_possible(copy), f"{way}: {copy!r:.300}"
+
+
+@pytest.mark.skipif(has_gil(), reason="with the GIL such a send may raise")
+def test_a_change_by_another_thread_is_not_blamed_on_the_validation_of_a_model():
+    stock = Stock(turn=0, items=[], shelves={}, tags=set())
+
+    def change(turn):
+        stock.turn = turn
+        replace_items(stock.items, turn)
+        rotate_keys(stock.shelves, turn)
+        replace_members(stock.tags, turn)
+
+    until = monotonic() + 2 * SECONDS
+    with repeating(change):
+        while monotonic() < until:
+            copy = CODEC.decode(CODEC.encode(stock))
+            assert has_its_size(copy.items)
+            assert has_own_values(copy.shelves)
+            assert len(copy.tags) in (0, 50)
 
 
 def test_threads_append_whole_terms_to_one_buffer():
