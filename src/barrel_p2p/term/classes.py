@@ -343,9 +343,9 @@ def _with_enums(value: Any) -> Any:
     if kind in _SCALARS or holds_only(value, _SCALARS):
         return value
     if kind in (list, tuple):
-        return kind(map(_with_enums, value))
+        return kind(map(_with_enums, value[:]))  # Another thread may change the original.
     if kind is dict:
-        return {key: _with_enums(part) for key, part in value.items()}
+        return {key: _with_enums(part) for key, part in value.copy().items()}
     if isinstance(value, enum.Enum) and isinstance(value, (int, str)) and kind not in written:
         return Member(value)
     return value

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from itertools import count
 from time import monotonic
 
+import msgspec
 import pydantic
 import pytest
 
@@ -34,6 +35,12 @@ class Tags(set):
 @dataclass
 class Shelf:
     items: list
+
+
+@sendable("Threads.Patch")
+class Patch(msgspec.Struct):
+    part: object
+    note: str | msgspec.UnsetType = msgspec.UNSET
 
 
 @sendable("Threads.Stock")
@@ -118,6 +125,7 @@ COPIES = {
     "ordinary": look_at,
     "compact": lambda shared: CODEC.decode_payload(CODEC.encode_payload([PADDING, shared])[0])[1],
     "field": lambda shared: CODEC.decode(CODEC.encode(Shelf([shared]))).items[0],
+    "beside an unset field": lambda shared: CODEC.decode(CODEC.encode(Patch(shared))).part,
     "for an entity": lambda shared: Isolation(CODEC, None).copy([shared])[0],
     "from a thread": lambda shared: Isolation(CODEC, None).snapshot(("tag", shared))[1],
 }
