@@ -44,6 +44,12 @@ class Workers:
         self.busy: set[_Worker] = set()
         self.stopped = False
 
+    def take_idle(self) -> _Worker | None:
+        try:
+            return self.idle.pop()  # A check beforehand would race with the threads of other jobs.
+        except IndexError:
+            return None
+
     def stop(self) -> None:
         """Kill all workers. Running and waiting jobs raise ``WorkerDied``."""
         self.stopped = True
@@ -74,7 +80,7 @@ class Job:
         workers = self._workers
         if workers.stopped:
             raise WorkerDied(f"{name} has not run, because its node has stopped", 0)
-        worker = workers.idle.pop() if workers.idle else _Worker()
+        worker = workers.take_idle() or _Worker()
         workers.busy.add(worker)
         with self._lock:
             self._worker = worker

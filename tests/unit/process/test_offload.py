@@ -61,6 +61,21 @@ async def test_a_job_that_is_cancelled_just_after_its_answer_spares_the_next_job
 
 
 @pytest.mark.free_threaded
+async def test_a_job_starts_a_worker_if_another_thread_takes_the_last_idle_one() -> None:
+    class Contended(list):
+        def pop(self):
+            self.clear()  # The other thread was faster.
+            return super().pop()
+
+    pool = workers.Workers(2)
+    pool.idle = Contended([None])
+    try:
+        assert await asyncio.to_thread(workers.Job(pool, abs, (-1,)).run) == 1
+    finally:
+        pool.stop()
+
+
+@pytest.mark.free_threaded
 async def test_jobs_and_their_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def started(name: str) -> int:
         """The worker of a job that never ends."""
