@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from _thread import get_ident
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Protocol
@@ -29,8 +30,8 @@ _NO_PROCESS = (
     "in a web handler"
 )
 _INHERITED_NODE = (
-    "a thread sends without node=, so it uses the node of the code that started it. Only free-threaded Python passes "
-    "that on, and other builds raise NotInProcess. Give node=, or use asyncio.to_thread"
+    "the thread %r sends without node=, so it uses the node of the code that started it. Only free-threaded Python "
+    "passes that on, and other builds raise NotInProcess. Give node=, or use asyncio.to_thread"
 )
 
 
@@ -88,7 +89,7 @@ def runtime_anywhere(node: Any) -> Runtime:
         if process is None:
             raise NotInProcess(f"{_NO_PROCESS}, or give node=")
         if THREADS_INHERIT_CONTEXT and get_ident() != process.runtime.thread and is_context_inherited():
-            process.runtime.once.warning(_INHERITED_NODE)
+            process.runtime.once.warning(_INHERITED_NODE, threading.current_thread().name)
         return process.runtime
     runtime: Runtime = getattr(node, "_runtime", node)
     if not hasattr(runtime, "thread"):
