@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable
-from concurrent.futures import Future
 from contextvars import Context
 from functools import partial
 from typing import Any, TypeVar
@@ -47,10 +46,11 @@ async def offload(function: Callable[..., Result], /, *args: Any, node: HasRunti
         runtime.workers = Workers(runtime.worker_count)
     job = Job(runtime.workers, function, args)
     variables = runtime.fresh_variables()  # pickling runs the program's code
-    # A new thread of the pool must not inherit this caller's variables, and keep them alive.
-    running: Future[Any] = Context().run(runtime.workers.threads.submit, partial(variables.run, job.run))
+    work = partial(variables.run, job.run)
     try:
-        result: Result = await asyncio.wrap_future(running)
+        # A new thread of the pool must not inherit this caller's variables, and keep them alive. The future gets no
+        # name, because its exception would then be in a cycle with this frame.
+        result: Result = await asyncio.wrap_future(Context().run(runtime.workers.threads.submit, work))
         return result
     except asyncio.CancelledError:
         job.cancel()
