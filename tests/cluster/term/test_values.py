@@ -59,9 +59,9 @@ VALUES = {
 class Echo(GenServer):
     async def handle_call(self, request: Any, from_: Any) -> Any:
         match request:
-            case ("refuse", reason):
+            case tuple(("refuse", reason)):  # An array of a recent numpy is a sequence too.
                 raise Refused(reason)
-            case ("complex", number):
+            case tuple(("complex", number)):
                 return {"number": complex(number)}
         return request
 
