@@ -23,7 +23,7 @@ from guarantees.promises import holds, promise
 from harness.logs import BLOCKED_LOOP
 from harness.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.newest_python]
+pytestmark = pytest.mark.slow
 
 #: Each sequence has a cluster of its own, whose host stops gracefully during the last way.
 SEQUENCES = [["return", "again", "refuse", "slow", "hang"], ["group", "crash", "exit", "catch"]]
@@ -147,8 +147,14 @@ def outlive_exits(coroutine):
         task.result()
 
 
+def with_stages(place):
+    """The newest Python skips the places that wait for timers and leases, because those take most of the time."""
+    is_lengthy = matches(place, ["entity *", "* function", "map validator"])
+    return pytest.param(place, marks=[] if is_lengthy else [pytest.mark.newest_python])
+
+
 @promise("processes", "context-variables", "logs", "memory", "system-exit")
-@pytest.mark.parametrize("place", PLACES)
+@pytest.mark.parametrize("place", [with_stages(place) for place in PLACES])
 def test_each_idiom_holds(place, monkeypatch):
     monkeypatch.setattr(logging.getLogger("barrel_p2p"), "propagate", False)
     runs[:] = [Run("")]
