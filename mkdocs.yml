@@ -75,6 +75,7 @@ nav:
       - index.md
       - What it is, and what it isn't: overview/what-it-is.md
       - Comparison: overview/comparison.md
+      - Speed beside other libraries: overview/peers.md
       - Installation: overview/installation.md
       - Your first cluster: tutorials/first-cluster.md
       - Glossary: overview/glossary.md

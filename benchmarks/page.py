@@ -1,4 +1,4 @@
-"""Write the pages in ``results/`` from the JSON files beside them. A run that publishes its figures does so too."""
+"""Write the pages of results from the JSON files in ``results/``. A run that publishes its figures does so too."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ from benchmarks.support.figures import markdown, named, show, spread
 from benchmarks.threads import plan as threads_plan
 
 RESULTS: Final = Path(__file__).resolve().parent / "results"
+#: This page is in the manual, because the website can link only to its own pages.
+PEERS_PAGE: Final = RESULTS.parents[1] / "docs" / "overview" / "peers.md"
 DURABLE_SYSTEMS: Final = {
     "ours": "barrel_p2p on three hosts",
     "postgres": "PostgreSQL with two standbys",
@@ -67,6 +69,7 @@ Document = dict[str, Any]
 def write() -> None:
     (RESULTS / "README.md").write_text(text())
     (RESULTS / "payloads.md").write_text(payloads_text())
+    PEERS_PAGE.write_text(peers_text())
 
 
 def payloads_text(results: Path = RESULTS) -> str:
@@ -80,12 +83,32 @@ def payloads_text(results: Path = RESULTS) -> str:
     return "\n\n".join(parts) + "\n"
 
 
+def peers_text(results: Path = RESULTS) -> str:
+    document = json.loads((results / "peers.json").read_text())
+    parts = [
+        "# Speed beside other libraries",
+        "This page measures barrel_p2p beside four libraries that also connect Python programs without a broker. "
+        "The [comparison](comparison.md) says what each is for.",
+        "`make bench-peers` writes this page. A figure is a median, with its minimum and maximum. "
+        "A client and a server share one machine, and `benchmarks/README.md` has each library's settings.",
+        "## Calls and messages",
+        peers(document),
+        "Large messages are faster on loopback than between machines.",
+        "## Failure detection",
+        detection(document),
+        "All systems have their default timeouts.",
+        *_gaps(document),
+        "## Conditions",
+        *_conditions([document]),
+    ]
+    return "\n\n".join(parts) + "\n"
+
+
 def text(results: Path = RESULTS) -> str:
     sections = {
         "hosts": ("Messages between hosts", messages),
         "jumbo": ("Large messages with jumbo frames", messages),
         "loopback": ("Messages on loopback", messages),
-        "peers": ("Other libraries without a broker", peers),
         "pool": ("Pools", pool),
         "payloads": ("Records and arrays", lambda _: "These figures have [their own page](payloads.md)."),
         "tables": ("Maps, the registry and broadcasts", tables),
@@ -105,6 +128,7 @@ def text(results: Path = RESULTS) -> str:
         "`python -m benchmarks page` writes this page from the JSON files beside it. "
         "A figure with a range is a median, with its minimum and maximum. "
         "All programs share one machine. See the [method](../README.md) and the [conditions](#conditions).",
+        "The manual has the figures [beside zenoh, Pulsing, casty and xoscar](../../docs/overview/peers.md).",
     ]
     all_runs: list[Document] = []
     for name, (title, table) in sections.items():
@@ -139,13 +163,10 @@ def message_targets(document: Document, targets: tuple[Target, ...]) -> str:
 def peers(document: Document) -> str:
     systems = peers_plan.SYSTEMS
     headings = {name: f"{system.title} ({system.encryption})" for name, system in systems.items()}
-    parts = [_by_system("on loopback", document["rows"], "work", peers_plan.ROWS, headings)]
-    if document["detection"]:
-        parts += [_detection(document), "All systems have their default timeouts."]
-    return "\n\n".join(parts)
+    return _by_system("on loopback", document["rows"], "work", peers_plan.ROWS, headings)
 
 
-def _detection(document: Document) -> str:
+def detection(document: Document) -> str:
     def delay(row: Document) -> str:
         missed = f"none within {document['limit_s']:g} s"
         if "median" not in row:

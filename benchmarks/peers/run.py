@@ -140,6 +140,8 @@ if __name__ == "__main__":
     record = Record("peers", given.json, full_size=has_defaults(parser, given))
     document = main(given)
     print(page.peers(document))
+    if document["detection"]:
+        print(f"\n{page.detection(document)}")
     for title, why in document["left_out"].items():
         print(f"left out: {title}: {why}")
     record.write(document)

@@ -128,7 +128,8 @@ def commit() -> str:
     here = RESULTS.parent
     try:
         head = _git(here, "rev-parse", "--short=12", "HEAD")
-        changed = _git(here, "status", "--porcelain", "--untracked-files=no", "--", ":/", ":!results")
+        sources = [":/", ":!results", f":!{os.path.relpath(page.PEERS_PAGE, here)}"]
+        changed = _git(here, "status", "--porcelain", "--untracked-files=no", "--", *sources)
     except (OSError, subprocess.CalledProcessError):
         return "unknown"
     return head + ("+changes" if changed else "")

@@ -18,12 +18,13 @@ from harness.paths import ROOT
 pytestmark = pytest.mark.slow
 
 BENCHMARKS = ROOT / "benchmarks"
-PAGE = "from benchmarks import page; print(page.text() + page.payloads_text(), end='')"
+PAGE = "from benchmarks import page; print(page.text() + page.payloads_text() + page.peers_text(), end='')"
 
 
 def test_the_page_of_results_is_made_from_their_json() -> None:
     made = subprocess.run([sys.executable, "-c", PAGE], cwd=ROOT, capture_output=True, text=True, check=True)
     pages = [(BENCHMARKS / "results" / name).read_text() for name in ("README.md", "payloads.md")]
+    pages.append((ROOT / "docs/overview/peers.md").read_text())
     assert made.stdout == "".join(pages), "run: python -m benchmarks page"
 
 
@@ -75,6 +76,8 @@ def test_only_a_clean_commit_on_a_quiet_machine_is_published(tmp_path: Path) -> 
     (copy / "results" / "latest.json").write_text("")
     (copy / "group_send.py").write_text(SCRIPT)
     (tmp_path / "library.py").write_text("")
+    (tmp_path / "docs/overview").mkdir(parents=True)
+    (tmp_path / "docs/overview/peers.md").write_text("each published run rewrites this page")
 
     def said(*command: str, busy: str = "") -> str:
         environment = os.environ | {"BUSY_CORES": busy}
@@ -96,6 +99,8 @@ def test_only_a_clean_commit_on_a_quiet_machine_is_published(tmp_path: Path) -> 
     assert document["commit"] == said("git", "rev-parse", "--short=12", "HEAD").strip()
     assert document["date"] and document["machine"]["cpu"] and document["rate"] == 5
     assert published.with_name("README.md").exists()
+    assert answer("--size", "10") == f"written: {published}\n"
+    document = json.loads(published.read_text())
 
     assert answer("--size", "1").endswith(local)
     assert answer("--size", "1", "--json", str(published)).endswith(local)
@@ -187,11 +192,28 @@ def test_the_readme_repeats_the_results_with_two_digits(title, work, best) -> No
     assert shown == [float(f"{figure:.2g}") for figure in measured]
 
 
-def page_with(name: str, figures: dict[str, object], directory: Path) -> str:
+@pytest.mark.parametrize(
+    ("title", "work"),
+    [
+        ("long jobs per second", "long_jobs_s"),
+        ("a quick call beside long jobs", "long_quick_p50_ms"),
+        ("jobs on the state per second", "rows_jobs_s"),
+    ],
+)
+def test_the_guide_repeats_the_results_of_threads(title, work) -> None:
+    rows = json.loads((BENCHMARKS / "results" / "threads.json").read_text())["rows"]
+    medians = {row["system"]: row["median"] for row in rows if row["work"] == work}
+    guide = (ROOT / "docs/how-to/performance.md").read_text()
+    [line] = [line for line in guide.splitlines() if line.startswith(f"| {title} |")]
+    shown = [float(figure) for figure in re.findall(r"[\d.]+", line)]
+    assert shown == [float(f"{medians[system]:.2g}") for system in ("gil", "no_gil", "offload")]
+
+
+def page_with(name: str, figures: dict[str, object], directory: Path, function: str = "text") -> str:
     """The page of results for one file, with the conditions of a published run."""
     published = json.loads((BENCHMARKS / "results" / "group_send.json").read_text())
     (directory / f"{name}.json").write_text(json.dumps(published | figures))
-    program = "import pathlib, sys; from benchmarks import page; print(page.text(pathlib.Path(sys.argv[1])))"
+    program = f"import pathlib, sys; from benchmarks import page; print(page.{function}(pathlib.Path(sys.argv[1])))"
     return subprocess.check_output([sys.executable, "-c", program, directory], cwd=ROOT, text=True)
 
 
@@ -200,7 +222,8 @@ def test_the_page_says_who_encrypts_and_which_reports_did_not_come(tmp_path: Pat
     report = {"system": "xoscar", "report": "open call fails"}
     rows = [{"work": "call_50", "system": system, **figure} for system in ("ours", "xoscar")]
     detection = [{**report, "failure": "killed", "missed": 1, **figure}, {**report, "failure": "frozen", "missed": 3}]
-    page = page_with("peers", {"runs": 3, "limit_s": 80, "rows": rows, "detection": detection}, tmp_path)
+    figures = {"runs": 3, "limit_s": 80, "rows": rows, "detection": detection}
+    page = page_with("peers", figures, tmp_path, "peers_text")
     assert "| on loopback | barrel_p2p (QUIC) | xoscar (unencrypted) |" in page
     assert "| xoscar: open call fails | 2 (1 to 3); none within 80 s in 1 of 3 | none within 80 s |" in page
 
