@@ -86,6 +86,7 @@ def payloads_text(results: Path = RESULTS) -> str:
 def peers_text(results: Path = RESULTS) -> str:
     document = json.loads((results / "peers.json").read_text())
     parts = [
+        "---\nhide: [toc]\n---",  # The table needs its room.
         "# Speed beside other libraries",
         "This page measures barrel_p2p beside four libraries that also connect Python programs without a broker. "
         "The [comparison](comparison.md) says what each is for.",
@@ -93,7 +94,8 @@ def peers_text(results: Path = RESULTS) -> str:
         "A client and a server share one machine, and `benchmarks/README.md` has each library's settings.",
         "## Calls and messages",
         peers(document),
-        "Large messages are faster on loopback than between machines.",
+        "Large messages are faster on loopback than between machines. "
+        "Pulsing has at most six requests in flight, because 50 exhaust its connection pool.",
         "## Failure detection",
         detection(document),
         "All systems have their default timeouts.",
