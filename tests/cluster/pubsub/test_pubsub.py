@@ -48,8 +48,9 @@ async def test_the_event_loop_publishes_what_a_thread_broadcasts(cluster: Cluste
         assert await receive(timeout=20) == "of a view"
         topics.unsubscribe("prices")
 
-    bob.pubsub.subscribe("prices")
-    await asyncio.to_thread(lambda: [alice.pubsub.broadcast("prices", each) for each in (object(), *range(500))])
+    # Another topic, because a subscriber on another node can get a message of the millisecond before it subscribed.
+    bob.pubsub.subscribe("counts")
+    await asyncio.to_thread(lambda: [alice.pubsub.broadcast("counts", each) for each in (object(), *range(500))])
     assert [await receive(timeout=20) for _ in range(500)] == list(range(500))
     with pytest.raises(NotInProcess):
         await asyncio.to_thread(asyncio.run, alice.pubsub.publish("prices", 1))
