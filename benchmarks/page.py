@@ -153,7 +153,7 @@ def messages(document: Document) -> str:
 
 
 def message_targets(document: Document, targets: tuple[Target, ...]) -> str:
-    medians = {(row["work"], row["system"]): row["median"] for row in document["rows"]}
+    medians = _medians(document)
     verdicts = [
         (ROWS[target.row].about, TITLES[target.system], target.text(), target.verdict(medians))
         for target in targets
@@ -199,6 +199,12 @@ def pool_targets(document: Document) -> str:
             ratio = medians[callers, "pool"] / median
             verdicts.append([f"{callers} at a time", BALANCERS[system], *_verdict(ratio, POOL_TARGETS[system])])
     return markdown(["calls", "the pool beside", "target ratio", "result"], verdicts)
+
+
+def _medians(document: Document, figure: str | None = None) -> dict[tuple[str, str], float]:
+    """The medians by work and system. A document with several figures needs the name of one."""
+    rows = [row for row in document["rows"] if figure is None or row["figure"] == figure]
+    return {(row["work"], row["system"]): row["median"] for row in rows}
 
 
 def _verdict(ratio: float, target: float) -> tuple[str, str]:
@@ -256,7 +262,7 @@ def _arrays(document: Document) -> list[str]:
 
 
 def array_targets(document: Document) -> str:
-    medians = {(row["work"], row["system"]): row["median"] for row in document["rows"] if row["figure"] == "array_ms"}
+    medians = _medians(document, "array_ms")
     verdicts = [
         [work, *_verdict(medians[work, "grpc"] / medians[work, "ours"], target)]
         for work, target in ARRAY_TARGETS.items()
@@ -274,7 +280,7 @@ def _sizes_and_stalls(rows: list[Document]) -> str:
 
 
 def payload_targets(document: Document) -> str:
-    medians = {(row["work"], row["system"]): row["median"] for row in document["rows"] if row["figure"] == "payload_ms"}
+    medians = _medians(document, "payload_ms")
     verdicts = []
     for work in (work for work, system in medians if system == "ours"):
         # The target of a payload holds on each route.
@@ -304,7 +310,7 @@ def tables(document: Document) -> str:
 
 
 def table_targets(document: Document) -> str:
-    rates = {(row["work"], row["system"]): row["median"] for row in document["rows"] if row["figure"] == "rate"}
+    rates = _medians(document, "rate")
     verdicts = [
         [TABLE_WORKS[work], *_verdict(rates[work, "ours"] / rates[work, "otp"], target)]
         for work, target in TABLE_TARGETS.items()
@@ -373,7 +379,7 @@ def threads(document: Document) -> str:
 
 
 def thread_targets(document: Document) -> str:
-    medians = {(row["work"], row["system"]): row["median"] for row in document["rows"]}
+    medians = _medians(document)
 
     def verdict(work: str, bound: str, is_met: Callable[[float], bool]) -> list[str]:
         ratio = medians[work, "no_gil"] / medians[work, "gil"]

@@ -12,6 +12,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 from typing import Final, NamedTuple
 
+from benchmarks.support.figures import percentile
+
 WORKERS: Final = 3
 CLIENTS: Final = 20
 JOB_S: Final = 0.1
@@ -41,7 +43,7 @@ async def p99_ms(clients: Clients, seconds: float) -> float:
     """At 80 % of the capacity. A failed job counts with its timeout."""
     outcomes = await _offer(clients, 0.8 * CAPACITY, seconds)
     latencies = sorted(each.ended - each.arrived if each.is_answered else JOB_TIMEOUT_S for each in outcomes)
-    return 1000 * latencies[int(0.99 * len(latencies))]
+    return 1000 * percentile(latencies, 0.99)
 
 
 async def goodput_percent(clients: Clients, seconds: float) -> float:

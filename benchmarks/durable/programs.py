@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from barrel_p2p import Entity, Node, method
 from benchmarks.support import event_loop
+from benchmarks.support.program import commands
 
 PADDING: Final = secrets.token_urlsafe(750)  # 1,000 bytes
 PATIENCE_S: Final = 60.0
@@ -43,8 +44,7 @@ async def drive(read: Callable[[int], Awaitable[int]], add: Callable[[int, str |
         return calls
 
     print("ready", flush=True)
-    while (line := await asyncio.to_thread(sys.stdin.readline)) not in ("", "stop\n"):
-        operation, callers, seconds = line.split()
+    async for operation, callers, seconds in commands():
         began = time.perf_counter()
         calls = await asyncio.gather(*(caller(operation, key, began + float(seconds)) for key in range(int(callers))))
         print("result", sum(calls) / (time.perf_counter() - began), flush=True)

@@ -10,10 +10,11 @@ All hosts are on one machine, so they share the monotonic clock.
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Awaitable, Callable
 from time import monotonic
 from typing import Final
+
+from benchmarks.support.program import commands
 
 TOPIC: Final = "bench"
 
@@ -51,7 +52,6 @@ class Client:
     async def obey(self) -> None:
         """Answers commands until ``stop``. A failure ends the program with its traceback."""
         print("ready", flush=True)
-        while (line := await asyncio.to_thread(sys.stdin.readline)) and line != "stop\n":
-            name, *arguments = line.split()
+        async for name, *arguments in commands():
             work: Callable[..., Awaitable[list[float]]] = getattr(self, name)
             print("result", *await work(*map(int, arguments)), flush=True)

@@ -28,6 +28,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.testing.memory import directory_in_memory
 from benchmarks.support import event_loop
 from benchmarks.support.child import Child, python
+from benchmarks.support.program import commands
 from benchmarks.support.publishing import Record
 
 CONTACT: Final = "n0@127.0.0.1"
@@ -92,8 +93,8 @@ async def serve(directory: str, lease_ms: int, numbers: list[str]) -> None:
     gc.disable()  # a collection would walk over a hundred nodes, and stop them all
     crowd = Crowd(nodes)
     print("ready", flush=True)
-    while (line := (await asyncio.to_thread(sys.stdin.readline)).strip()) not in ("", "stop"):
-        command: Callable[[], Awaitable[float]] = getattr(crowd, line)
+    async for (name,) in commands():
+        command: Callable[[], Awaitable[float]] = getattr(crowd, name)
         print("result", await command(), flush=True)
 
 

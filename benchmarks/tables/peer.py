@@ -18,6 +18,7 @@ from typing import Final
 
 from barrel_p2p import Node, receive, spawn
 from benchmarks.support import event_loop
+from benchmarks.support.program import commands
 
 VALUE: Final = b"v" * 64
 TAG: Final = "bench"
@@ -118,8 +119,7 @@ async def main(name: str, port: str, contact: str, contact_port: str, data_dir: 
     async with node:
         peer = Peer(node, contact)
         print("ready", flush=True)
-        while (line := await asyncio.to_thread(sys.stdin.readline)) and line != "stop\n":
-            command, *arguments = line.split()
+        async for command, *arguments in commands():
             result = await getattr(peer, command)(*map(int, arguments))
             print("result", result or 0, flush=True)
 

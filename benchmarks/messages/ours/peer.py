@@ -26,6 +26,7 @@ from barrel_p2p import Atom, GenServer, Node, Pid, Stream, call, method, receive
 from benchmarks.messages.plan import warm_up
 from benchmarks.support import event_loop
 from benchmarks.support.figures import percentile
+from benchmarks.support.program import commands
 
 WORK, PING, PONG, STOP = Atom("work"), Atom("ping"), Atom("pong"), Atom("stop")
 RECEIVERS, ECHO, SPAN, DONE = Atom("receivers"), Atom("echo"), Atom("span"), Atom("done")
@@ -46,8 +47,7 @@ async def main(carrier: str, name: str, port: int, peer: str, peer_port: int, da
         spawn(sink, name="bench_sink")
         await (TypedServer if TYPED else Server).start_link(name="bench_server")
         print("ready", flush=True)
-        while (line := await asyncio.to_thread(sys.stdin.readline)) and line != "stop\n":
-            work, *arguments = line.split()
+        async for work, *arguments in commands():
             try:
                 await node.connect(peer)
                 numbers = await run(node, peer, work, [int(text) for text in arguments])

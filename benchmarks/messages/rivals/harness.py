@@ -15,6 +15,8 @@ from typing import Any
 
 from benchmarks.messages.plan import warm_up
 from benchmarks.support import event_loop
+from benchmarks.support.figures import percentile
+from benchmarks.support.program import commands
 
 
 class Rival:
@@ -39,7 +41,7 @@ def main(rival: Rival) -> None:
 
 async def _serve(rival: Rival) -> None:
     print("ready", *await rival.serve(), flush=True)
-    while await asyncio.to_thread(sys.stdin.readline) not in ("", "stop\n"):
+    async for _ in commands():
         pass
     await rival.stop_serving()
 
@@ -47,8 +49,7 @@ async def _serve(rival: Rival) -> None:
 async def _drive(rival: Rival, address: list[str]) -> None:
     await rival.connect(address)
     print("ready", flush=True)
-    while (line := await asyncio.to_thread(sys.stdin.readline)) and line != "stop\n":
-        work, *arguments = line.split()
+    async for work, *arguments in commands():
         try:
             numbers = await _run(rival, work, [int(text) for text in arguments])
         except Exception:
@@ -69,7 +70,7 @@ async def _run(rival: Rival, work: str, arguments: list[int]) -> list[float]:
         case "pingpong", [rounds, size]:
             await do(warm_up(rounds), size)
             times = sorted(await do(rounds, size))
-            return [times[int(part * len(times))] / 1e3 for part in (0.50, 0.99)]
+            return [percentile(times, part) / 1e3 for part in (0.50, 0.99)]
         case "call", [callers, count, size]:
             await do(callers, warm_up(count), size)
             return [callers * count * 1e9 / await do(callers, count, size)]
