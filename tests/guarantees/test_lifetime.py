@@ -17,7 +17,7 @@ from barrel_p2p import NoProc, StateUnavailable, receive, self_pid, send
 from barrel_p2p.testing.world import World
 from guarantees.lifetime import situations
 from guarantees.lifetime.bench import Bench, Cart
-from guarantees.lifetime.operations import COVERED_BY, ENTITIES, OPERATIONS
+from guarantees.lifetime.operations import COVERED_BY, ENTITIES, OPERATIONS, WITHOUT_WAIT
 from guarantees.promises import holds, promise
 from harness.paths import ROOT
 from harness.storage.postgres import Postgres
@@ -90,7 +90,7 @@ async def check_complaints(bench):
 
 
 @pytest.mark.slow
-@promise("node", "tasks", "turns", "waits-end", "no-effect", "ended-process", "cancellation")
+@promise("node", "tasks", "turns", "waits-end", "no-effect", "ended-process", "cancellation", "awaits")
 @pytest.mark.cpu_bound
 @rows(SIMULATED)
 def test_simulated_nodes(operation, caplog):
@@ -103,6 +103,16 @@ def test_simulated_nodes(operation, caplog):
 @rows(REAL)
 async def test_real_nodes(operation, scenario, caplog):
     await scenario(operation, Bench(None, caplog))
+
+
+@promise("node", "awaits")
+@story
+async def test_operations_that_never_wait_give_way(world, caplog):
+    bench = Bench(world, caplog)
+    async with bench.running(()):
+        for operation in WITHOUT_WAIT:
+            with cell(operation, "in_a_loop"):
+                await situations.in_a_loop(operation, bench)
 
 
 @pytest.fixture(scope="module")

@@ -22,6 +22,7 @@ from barrel_p2p.entities.wire import MAX_HOSTS
 from barrel_p2p.errors import ConfigError, DecodeError
 from barrel_p2p.process.installers import Installers
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.process.time_slice import cooperative
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.storage.contract import KIND, Store
 from barrel_p2p.support.deprecated import aliases
@@ -33,6 +34,7 @@ Kind = str | type[Entity]
 
 
 @loop_only("_admin.context.runtime", but="export owner running")
+@cooperative("_admin.context.runtime")
 class Entities:
     """Processes that live once in the cluster, each found by its key.
 

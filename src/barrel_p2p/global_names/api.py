@@ -17,11 +17,13 @@ from barrel_p2p.global_names.members.table import Holder
 from barrel_p2p.global_names.user_locks import Transaction, UserLocks, check_lock, checked_nodes
 from barrel_p2p.global_names.wire import METHODS, PYTHON_FUNCTION, ResolveName
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.process.time_slice import cooperative
 from barrel_p2p.term.size import size_within
 from barrel_p2p.term.types import Atom, Pid
 
 
 @loop_only("_context.runtime", but="whereis_name registered_names nodes")
+@cooperative("_context.runtime", but="del_lock")
 class Global:
     """Names of processes that mean the same in the whole cluster, like Erlang's ``global``.
 
@@ -177,6 +179,12 @@ class Global:
             CallTimeout: The lock is not set.
             NotInProcess: The caller isn't a process of this node.
         """
+        return await self._set_lock(lock, nodes, retries, timeout)
+
+    async def _set_lock(
+        self, lock: tuple[Any, Any], nodes: Iterable[str] | None, retries: int | None, timeout: float | None
+    ) -> bool:
+        """Entering the block of ``trans`` doesn't give way, as the public method would."""
         check_lock(lock)
         if retries is not None and not (isinstance(retries, int) and retries >= 0):
             raise ValueError(f"retries must be None or a whole number from 0, not {retries!r:.80}")
@@ -203,7 +211,7 @@ class Global:
             advice = "call it inside `async with node.global_.trans(lock):`"
             raise TypeError(f"trans takes no function, unlike Erlang's global:trans: {advice}")
         chosen = checked_nodes(nodes)
-        return Transaction(self._locks, lock, chosen, lambda: self.set_lock(lock, chosen, timeout=timeout))
+        return Transaction(self._locks, lock, chosen, lambda: self._set_lock(lock, chosen, None, timeout))
 
 
 def _method(resolve: ResolveName | ResolveFunction) -> Any:

@@ -11,6 +11,7 @@ from barrel_p2p.maps.service import ANTI_ENTROPY_MS, MAX_VALUE_BYTES, MapOptions
 from barrel_p2p.process.current import runtime_of
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.process.time_slice import cooperative
 from barrel_p2p.replication.map_state import MAX_ENTRIES, TOMBSTONE_TTL_MS
 from barrel_p2p.replication.ormap import MAX_BYTES
 from barrel_p2p.replication.service import check_name
@@ -18,6 +19,7 @@ from barrel_p2p.term.types import Atom
 
 
 @loop_only("_runtime", but="names open")
+@cooperative("_runtime")
 class Maps:
     """``node.maps``: maps that are shared by all nodes that open them, also by Erlang nodes.
 

@@ -22,6 +22,7 @@ from barrel_p2p.maps.watches import Key, MapChange, MapWatches, Value
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.process.time_slice import cooperative
 from barrel_p2p.process.watch import Watch
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.map_state import MapState, Remove
@@ -68,6 +69,7 @@ class MapStatistics:
 
 
 @loop_only("_context.runtime", but="get items statistics values")
+@cooperative("_context.runtime")
 class ReplicatedMap(MutableMapping[Key, Value]):
     """A map that is shared by all nodes that open it. ``node.maps.open`` returns one.
 

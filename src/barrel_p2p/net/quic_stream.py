@@ -202,7 +202,7 @@ class ByteStream:
         view = data if type(data) is bytes else memoryview(data).cast("B")
         step = len(view) + 1 if type(view) is bytes else HIGH_WATER  # only a mutable buffer is copied
         for start in range(0, len(view) or 1, step):
-            await self._wait_for_room()
+            await self.wait_for_room()
             if not self.writing:
                 self._acknowledged &= self._closed or not view  # the peer misses these bytes
                 self._has_reported_loss |= self._write_error is not None
@@ -212,12 +212,17 @@ class ByteStream:
             self._written += len(piece)
             self._congested = self._native.write(piece) >= HIGH_WATER
         if len(view) > HIGH_WATER:
-            await self._wait_for_room()
+            await self.wait_for_room()
             self._raise_loss()
 
-    async def _wait_for_room(self) -> None:
+    @property
+    def is_full(self) -> bool:
+        """True while a write would wait."""
+        return self._congested and self.writing
+
+    async def wait_for_room(self) -> None:
         if self._congested:
-            await wait_until(lambda: not (self._congested and self.writing), self._changed)
+            await wait_until(lambda: not self.is_full, self._changed)
 
     def finish(self) -> None:
         """End our half after its queued data."""

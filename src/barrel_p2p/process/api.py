@@ -147,6 +147,9 @@ async def receive(match: Callable[[Any], Any] | None = None, timeout: float | No
                     process.end_selective_receive()
                 continue
         if timed_out:
+            if deadline is None and process.runtime.time_slice.must_give_way():
+                await process.runtime.time_slice.next_turn()
+                continue  # The error must mean that there is no message now.
             raise TimeoutError(f"no message within {timeout} s")
         if process.waiter is not None:
             raise ReceiveConflict(f"another task of {process.pid!r} waits in receive() already")

@@ -90,6 +90,7 @@ async def request(request: Any, device: Any = None) -> Any:
     runtime = process.runtime
     to = runtime.group_leader_of(process) if device is None else device
     if isinstance(to, str):
+        await runtime.time_slice.give_way()  # An unknown name fails without a wait.
         holder = runtime.find_name(to)
         if holder is None:
             raise NoProc(NOPROC, f"nobody is registered as {to!r}")

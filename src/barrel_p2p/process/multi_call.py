@@ -53,7 +53,11 @@ async def multi_call(
                 with suppress(ChannelOverflow):  # that node is lost, which is logged, but the others can reply
                     sent = send_request((name, each), request, node=runtime)
             asked.append((each, sent))
-        await wait_for([sent for _, sent in asked if sent is not None], timeout)
+        requests = [sent for _, sent in asked if sent is not None]
+        if requests:
+            await wait_for(requests, timeout)
+        else:
+            await runtime.time_slice.give_way()
     finally:
         for _, sent in asked:
             if sent is not None:

@@ -4,37 +4,28 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, Final
 
 from barrel_p2p.process.process import SLICE_S
+from barrel_p2p.process.time_slice import TimeSlice
 from barrel_p2p.support.blocks import contextmanager
 from barrel_p2p.term.types import Reference
+
+ITEMS: Final = 100  # of one reader in a turn: about a millisecond, if it decodes their values
 
 
 class WatchReaders:
     """The readers have one time slice in each turn of the event loop, however many they are.
 
     Attributes:
+        time_slice: It isn't that of the node. Readers wait until it has time left, so one busy loop would starve them.
         waiting: The tasks that wait for a change, each with the event that will wake it.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, now: Callable[[], float]) -> None:
-        self._loop = loop
-        self._now = now
-        self._slice_end: float | None = None  # None until the first read of a turn
+    def __init__(self, now: Callable[[], float]) -> None:
+        self.time_slice: Final = TimeSlice(now, seconds=SLICE_S, awaits=ITEMS)
         self._streams: dict[Reference | None, asyncio.Task[Any] | None] = {}  # by the alias of their call
         self.waiting: dict[asyncio.Task[Any] | None, asyncio.Event] = {}
-
-    def may_read(self) -> bool:
-        """Whether the slice of this turn has time left. The first reader begins it."""
-        if self._slice_end is not None:
-            return self._now() < self._slice_end
-        self._slice_end = self._now() + SLICE_S
-        self._loop.call_soon(self._end_turn)
-        return True
-
-    def _end_turn(self) -> None:
-        self._slice_end = None
 
     @contextmanager
     def streaming(self, call: Reference | None) -> Iterator[None]:

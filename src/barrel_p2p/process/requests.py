@@ -190,6 +190,8 @@ async def wait_response(request: Request, timeout: float | None = None) -> Any:
     future = request._future
     if not future.done():
         await wait_for([request], timeout)
+    else:
+        await request._runtime.time_slice.give_way()
     if not future.done():
         raise CallTimeout(
             TIMEOUT, f"no answer from {address_text(request._to)} within {timeout} s", call=request._location

@@ -25,8 +25,6 @@ from barrel_p2p.term.keys import is_same
 Item = TypeVar("Item", covariant=True)
 FeedT = TypeVar("FeedT", bound="Feed[Any]")
 
-ITEMS_PER_TURN: Final = 100  # A reader that never has to wait lets other tasks run after this many items.
-
 
 class Nothing(Enum):
     """The reader has caught up. ``None`` can't say that, because it may be an item."""
@@ -50,13 +48,12 @@ class Watch(Generic[Item]):
     """
 
     # It isn't an async generator, because a timeout around ``anext`` would end a generator.
-    __slots__ = ("__weakref__", "_feed", "_release", "_runtime", "_taken")
+    __slots__ = ("__weakref__", "_feed", "_release", "_runtime")
 
     def __init__(self, runtime: Runtime, feed: Feed[Item], release: Callable[[], None]) -> None:
         self._runtime = runtime
         self._feed = feed
         self._release = release
-        self._taken = 0
 
     def __aiter__(self) -> Self:
         return self
@@ -67,14 +64,15 @@ class Watch(Generic[Item]):
             runtime_of(runtime)  # raises
         feed = self._feed
         readers = runtime.watch_readers
-        self._taken += 1
-        if feed.has_ended or self._taken % ITEMS_PER_TURN == 0:  # A loop that watches again must not block either.
+        if feed.has_ended:  # A loop that watches again must not block either.
             await asyncio.sleep(0)
         turns_to_skip = 2  # The last item may have used up the slice. The readers that it has held up go first.
         while not feed.has_ended:
-            if not readers.may_read():
+            if not readers.time_slice.has_time():
                 for _ in range(turns_to_skip):
                     await asyncio.sleep(0)
+            elif readers.time_slice.must_give_way():
+                await asyncio.sleep(0)
             elif (item := feed.take()) is not NOTHING:
                 return item
             else:

@@ -45,7 +45,6 @@ log = logging.getLogger("barrel_p2p.pubsub")
 LINGER_S: Final = 0.25  # from the last message to the stop, for interests that are under way
 PING_S: Final = 1.0  # The timeout for a neighbour to confirm that it has sent all interests.
 UNJOINED_S: Final = 5.0  # from the message of a client to the warning that it has not joined; a join takes less
-PER_TURN: Final = 250  # messages after which ``publish`` lets other tasks run: about a millisecond
 
 
 class PubSubService(PeerDriver, NodeService):
@@ -65,7 +64,6 @@ class PubSubService(PeerDriver, NodeService):
         self._topics = TopicsDriver(kernel, overlay, self._interests, self._tell_sender)
         self._standing: Literal["new", "member", "left"] = "new"
         self._published = 0
-        self._paced = 0  # calls of ``publish``
         self._may_be_lonely = kernel.is_client  # until the first message that needs a cluster
         overlay.listen(self._view_changed)
         self._trimmer = Trimmer()
@@ -114,9 +112,9 @@ class PubSubService(PeerDriver, NodeService):
         """Send a message as soon as no subscriber's node is congested."""
         while gates := self.gates(topic):
             await gates[0].future()
-        self._paced += 1
-        if self.send(topic, message) or not self._paced % PER_TURN:
-            await asyncio.sleep(0)
+        time_slice = self._kernel.runtime.time_slice
+        if self.send(topic, message) or time_slice.must_give_way():
+            await time_slice.next_turn()
         if topic in self.subscribers.topics and (process := caller_in(self._kernel.runtime)) and process.gates:
             await process.wait_for_gates()  # of full mailboxes on this node
 

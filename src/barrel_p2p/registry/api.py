@@ -17,6 +17,7 @@ from barrel_p2p.process.current import current_process
 from barrel_p2p.process.names import Resolver
 from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.process.time_slice import cooperative
 from barrel_p2p.process.watch import Watch
 from barrel_p2p.registry.service import RegistryService, Services, copied, for_program, name_key
 from barrel_p2p.registry.state import Service
@@ -47,6 +48,7 @@ def _also_takes_callback(watch: Method) -> Method:
 
 
 @loop_only("_runtime", but="lookup lookup_local list watch")
+@cooperative("_runtime")
 class Registry:
     """Services by name. Each node offers at most one service of a name, and every node finds all of them.
 

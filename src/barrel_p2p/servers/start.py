@@ -48,6 +48,8 @@ async def start_server(
     parent = caller if link else None
     ref = runtime.reference() if monitor else None
     local, registered = _split_name(name)
+    if local is not None and runtime.find_name(local) is not None:
+        await runtime.time_slice.give_way()  # The start fails without a wait, and the caller may retry in a loop.
     loop: ServerLoop
     if registered is not None and registered.registry == POOL:
         loop = PooledLoop(server, registered, parent, runtime)

@@ -134,6 +134,8 @@ class _Reader:
         try:
             if self._watch is None:
                 await self._open_in_span()
+            elif not self._arrived.empty():
+                await self._node.time_slice.give_way()
             message = await self._wait() if self._arrived.empty() else self._arrived.get_nowait()
         except asyncio.CancelledError:
             is_cancelled = True

@@ -36,6 +36,7 @@ from barrel_p2p.process.reasons import NOPROC, SHUTDOWN
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.process.time_slice import cooperative
 from barrel_p2p.streams.stream import Stream
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.node_name import validate_node_name
@@ -74,6 +75,7 @@ class StreamStatistics:
 
 
 @loop_only("_runtime", but="list_acceptors statistics")
+@cooperative("_runtime")
 class Streams:
     """Accepts and opens byte streams to other nodes, beside the messages of the same connection.
 

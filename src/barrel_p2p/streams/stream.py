@@ -17,6 +17,7 @@ from barrel_p2p.process.process import Process
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.streams.writers import Writers
 from barrel_p2p.term.types import Atom, Pid
 
 #: A file is read in pieces of this size. The next piece is read while the last one is sent. 4 MiB was no faster.
@@ -41,11 +42,13 @@ class Stream:
     read loses no bytes.
     """
 
-    __slots__ = ("_bytes", "_monitor", "_runtime", "id", "owner", "peer", "tag")
+    __slots__ = ("_bytes", "_monitor", "_runtime", "_time_slice", "_writers", "id", "owner", "peer", "tag")
 
     def __init__(self, stream: ByteStream, runtime: Runtime, tag: bytes, peer: Atom) -> None:
         self._bytes = stream
         self._runtime = runtime
+        self._time_slice = runtime.time_slice
+        self._writers = Writers(runtime.time_slice)
         self._monitor: Monitor | None = None
         self.tag: Final = tag
         """Tells what the stream is for, and selects its acceptor."""
@@ -82,6 +85,8 @@ class Stream:
             StreamClosed: This side has ended reading by ``stop``, ``reset`` or the end of the block.
             StreamLost: The connection was lost. Bytes that had arrived before are returned first.
         """
+        if self._time_slice.must_give_way():
+            await self._time_slice.next_turn()
         if n == 0:
             return b""
         return await (self._bytes.read(n) if n > 0 else self._bytes.read(sys.maxsize, sys.maxsize))
@@ -94,6 +99,8 @@ class Stream:
         Raises:
             asyncio.IncompleteReadError: The stream ended before. The other errors are those of ``read``.
         """
+        if self._time_slice.must_give_way():
+            await self._time_slice.next_turn()
         data = await self._bytes.read(n, n) if n > 0 else b""
         if len(data) < n:
             raise asyncio.IncompleteReadError(data, n)
@@ -116,11 +123,15 @@ class Stream:
         """
         if limit <= 0:
             raise ValueError(f"limit must be a number of bytes above 0, not {limit!r}")
+        if self._time_slice.must_give_way():
+            await self._time_slice.next_turn()
         return await self._bytes.read_line(limit)
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         while piece := await self._bytes.read(READ_SIZE):
             yield piece
+            if self._time_slice.must_give_way():
+                await self._time_slice.next_turn()
 
     async def write(self, data: Buffer) -> None:
         """Send bytes. The call waits while a megabyte of this stream is queued.
@@ -139,6 +150,12 @@ class Stream:
             StreamRefused: The peer has no acceptor for the tag.
             StreamLost: The connection was lost.
         """
+        must_give_way = self._time_slice.must_give_way()
+        if must_give_way or self._writers.holder is not None:
+            await self._writers.take_turn(give_way=must_give_way)
+        while self._bytes.is_full:
+            await self._bytes.wait_for_room()
+            await self._writers.take_turn()  # An earlier writer may have woken too, and given way.
         await self._bytes.write(data)
 
     async def send_file(self, path: str | os.PathLike[str], progress: Callable[[int, int], Any] | None = None) -> int:
@@ -163,7 +180,7 @@ class Stream:
             try:
                 while piece := await ahead:
                     ahead = in_thread(file.read, FILE_PIECE)
-                    await self._bytes.write(piece)
+                    await self.write(piece)
                     sent += len(piece)
                     if progress is not None:
                         progress(sent, size)
@@ -188,6 +205,7 @@ class Stream:
             StreamRefused: The peer has no acceptor for the tag.
             StreamLost: The connection was lost before.
         """
+        await self._writers.take_turn()
         self._bytes.finish()
         await self._bytes.acknowledged()
 
@@ -227,6 +245,7 @@ class Stream:
             self.reset(0)
             return
         try:
+            await self._writers.take_turn()
             await self._bytes.deliver()
         finally:
             self.leave()

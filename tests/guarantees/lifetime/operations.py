@@ -34,7 +34,8 @@ from guarantees.lifetime.bench import MOMENT_S, POOL, Cart, Holder, Tree, Worker
 # The columns. ``situations.py`` describes each.
 CANCELLATIONS = ("cancelled", "timed_out", "in_cancel_scope")
 STOPS = ("during_stop", "after_stop", "stalled", "in_thread")
-STARTED = ("twice", *CANCELLATIONS, "killed", "orphaned", *STOPS)
+LOOPS = ("in_a_loop", "in_a_loop_after_stop")
+STARTED = ("twice", *LOOPS, *CANCELLATIONS, "killed", "orphaned", *STOPS)
 ALL = ("before_start", *STARTED)
 UNLINKED = tuple(name for name in ALL if name != "killed")  # As in OTP, such a server outlives its starter.
 
@@ -52,6 +53,7 @@ class Operation:
         has_effect: If it returns without its effect, it must log a warning.
         in_process: It needs a current process.
         is_real: It needs sockets, files or threads, which the simulator lacks.
+        gives_way: False if it only enters a block, cleans up, or awaits nothing of the library.
         needs: See ``Bench.running``.
     """
 
@@ -62,6 +64,7 @@ class Operation:
     has_effect: bool = False
     in_process: bool = False
     is_real: bool = False
+    gives_way: bool = True
     needs: tuple = ()
     situations: tuple = ALL
 
@@ -129,12 +132,12 @@ NODE = [
     Operation("Node.stop", stop_node, situations=STOPS),
     Operation("Node.wait_ready", lambda b: b.node.wait_ready(), ConfigError),
     Operation("Node.wait_ready, held", wait_while_held, ConfigError, situations=("during_stop", "stalled")),
-    Operation("Node.process", lambda b: within(b.node.process()), ConfigError),
+    Operation("Node.process", lambda b: within(b.node.process()), ConfigError, gives_way=False),
     Operation("Node.connect", lambda b: b.node.connect(b.far), NotConnected, disconnect, has_effect=True),
     Operation("Node.connect, kept", lambda b: b.node.connect(b.far, keep=True), NotConnected, disconnect),
     Operation("Node.ping", lambda b: b.node.ping(b.peer)),
     Operation("Node.join", lambda b: b.node.join(b.peer), NotConnected, has_effect=True),
-    Operation("Node.leave", lambda b: b.node.leave(), undo=lambda b, _: b.node.join(b.peer)),
+    Operation("Node.leave", lambda b: b.node.leave(), undo=lambda b, _: b.node.join(b.peer), gives_way=False),
     real("Node.migrate_peer", lambda b: b.node.migrate_peer(b.peer), NotConnected),
     real("Node.rotate_identity", lambda b: b.node.rotate_identity()),
     real("Node.rotate_cert", lambda b: b.node.rotate_cert()),
@@ -175,10 +178,10 @@ def kill(_, pid):
 
 of_process = partial(Operation, in_process=True)
 PROCESSES = [
-    Operation("spawn", lambda b: bp.spawn(idle, node=b.node), undo=kill, has_effect=True),
+    Operation("spawn", lambda b: bp.spawn(idle, node=b.node), undo=kill, has_effect=True, gives_way=False),
     of_process("spawn_monitor, remote", lambda b: bp.spawn_monitor("m:sleep", 0, node=b.peer), NodeDown),
     Operation("send", lambda b: bp.send(("nobody", b.peer), 1, b.node), has_effect=True),
-    Operation("receive", lambda b: within(b.node.process(), receive), ConfigError),
+    Operation("receive", lambda b: within(b.node.process(), receive), ConfigError, gives_way=False),
     of_process("receive, in a task", receive, BarrelError),
     of_process("register", register, NoProc, has_effect=True),
     of_process("link", link_and_monitor),
@@ -260,7 +263,9 @@ NAMES = [
     writing("Global.re_register_name", lambda b: b.node.global_.re_register_name("name", b.pid), CallError),
     Operation("Global.unregister_name", lambda b: b.node.global_.unregister_name("worker")),
     Operation("Global.sync", lambda b: b.node.global_.sync(), CallError),
-    of_process("Global.trans", lambda b: within(b.node.global_.trans(("printer", b.new_key()))), NoProc),
+    of_process(
+        "Global.trans", lambda b: within(b.node.global_.trans(("printer", b.new_key()))), NoProc, gives_way=False
+    ),
     of_process("Global.del_lock", set_and_delete_lock, NoProc),
     writing("Registry.register", lambda b: b.node.registry.register(b.new_key(), b.pid), NoProc),
     Operation("Registry.whereis", lambda b: b.node.registry.whereis("nobody", 1)),
@@ -310,7 +315,7 @@ SHARED = [
     writing("Replica.write", lambda b: b.replica.write(1), situations=STARTED),
     writing("Maps.open", lambda b: b.node.maps.open("map").update(key=1)),
     writing("Maps.aopen", lambda b: b.node.maps.aopen("file", persist=True), undo=closing("file")),
-    writing("ReplicatedMap.put", put, MapClosed, situations=STARTED),
+    writing("ReplicatedMap.put", put, MapClosed, gives_way=False, situations=STARTED),
     writing("ReplicatedMap.aclear", clear, MapClosed, situations=STARTED),
     Operation("ReplicatedMap.synced", lambda b: b.node.maps.open("late").synced(), undo=closing("late")),
     voting("Election.lock", lambda b: lock(b.node), LockLost),
@@ -332,6 +337,10 @@ async def follow(items):
             await collect(items)
 
 
+def close(items):
+    return items.aclose()
+
+
 def watching(name, make, **options):
     """One row reads for a moment, and one until the node stops."""
     return [
@@ -347,8 +356,8 @@ WATCHES = [
     *watching("Groups.watch", lambda b, read: read(b.node.groups.watch("group"))),
     *watching("Election.watch", lambda b, read: read(b.node.election.watch("lock"))),
     *watching("Node.watch_members", lambda b, read: read(b.node.watch_members())),
-    Operation("Watch.aclose", lambda b: b.node.watch_members().aclose()),
-    Operation("PubSub.listen, closed", lambda b: within(b.node.pubsub.listen("topic"), lambda items: items.aclose())),
+    Operation("Watch.aclose", lambda b: b.node.watch_members().aclose(), gives_way=False),
+    Operation("PubSub.listen, closed", lambda b: within(b.node.pubsub.listen("topic"), close), gives_way=False),
     *watching("PubSub.listen", lambda b, read: within(b.node.pubsub.listen("topic"), read)),
     *watching("Gossip.listen", lambda b, read: within(b.node.gossip.listen("tag"), read)),
 ]
@@ -412,6 +421,47 @@ STREAMS = [
 ]
 
 OPERATIONS = [*NODE, *PROCESSES, *SERVERS, *NAMES, *SHARED, *WATCHES, *ENTITIES, *STREAMS]
+
+# --- operations that never have to wait -------------------------------------------------------------------------------
+
+
+def dead_pid(bench):
+    return bp.Pid(bench.pid.node, bench.pid.id, bench.pid.serial + 1, bench.pid.creation)
+
+
+def take_own_message(_):
+    bp.send(bp.self_pid(), 1)
+    return bp.receive()
+
+
+#: They differ from the rows above only in a loop.
+WITHOUT_WAIT = [
+    of_process("receive, full", take_own_message),
+    of_process("receive, empty", lambda b: bp.receive(timeout=0)),
+    of_process("io.put_chars, unknown name", lambda b: bp.io.put_chars("", "nobody")),
+    Operation("call, dead pid", lambda b: worker(b, dead_pid(b)).work()),
+    Operation("call, unknown name", lambda b: worker(b, "nobody").work()),
+    Operation("call, empty pool", lambda b: worker(b, via("pool", "nobody")).work()),
+    Operation("call, unknown global name", lambda b: worker(b, global_("nobody")).work()),
+    Operation("call, items of nobody", lambda b: collect(worker(b, "nobody").count())),
+    Operation("call, no time", lambda b: bp.call(b.pid, WORK, 0, node=b.node)),
+    Operation("receive_response, unknown name", lambda b: bp.send_request("nobody", WORK, node=b.node)),
+    Operation("multi_call, no nodes", lambda b: bp.multi_call([], "worker", WORK, node=b.node)),
+    Operation("stop, dead pid", lambda b: stop(b, dead_pid(b))),
+    Operation("stop, unknown name", lambda b: stop(b, "nobody")),
+    Operation("GenServer.start, taken name", lambda b: Worker.start(name="worker", node=b.node)),
+    Operation("Node.connect, own node", lambda b: b.node.connect(b.node.name)),
+    Operation("Node.connect, connected", lambda b: b.node.connect(b.peer)),
+    Operation("Node.ping, own node", lambda b: b.node.ping(b.node.name)),
+    Operation("Node.rpc, own node", lambda b: b.node.rpc(b.node.name, "m", "sleep", [0], 0)),
+    Operation("Node.rpc_multicall, no nodes", lambda b: b.node.rpc_multicall([], "m", "sleep", [0])),
+    Operation("Global.register_name, taken", lambda b: b.node.global_.register_name("worker", b.pid)),
+    Operation("Registry.whereis, found", lambda b: b.node.registry.whereis("workers")),
+    Operation("ReplicatedMap.synced, caught up", lambda b: b.map.synced()),
+    Operation("ReplicatedMap.aupdate, no keys", lambda b: b.map.aupdate()),
+    Operation("Node.watch_members, first item", lambda b: anext(b.node.watch_members())),
+    Operation("PubSub.publish, no subscriber", lambda b: b.node.pubsub.publish("nobody", 1)),
+]
 
 #: These have no row of their own. The row on the left calls them, or they differ from it only in a request.
 COVERED_BY = {

@@ -6,6 +6,7 @@ Once cancelled, it leaves nothing behind and works again.
 
 import asyncio
 import contextvars
+import inspect
 import itertools
 import types
 from contextlib import suppress
@@ -14,11 +15,13 @@ from functools import partial
 import anyio
 
 import barrel_p2p as bp
+from barrel_p2p.process.time_slice import AWAITS
 from guarantees.lifetime.bench import MOMENT_S
 from guarantees.lifetime.operations import lock, result_of, within
 from guarantees.promises import holds
 
 MAX_POINTS = 50  # of an operation at which it is cancelled, and of a stop at which operations begin
+MAX_ROUNDS = 2 * AWAITS + 1  # in one turn of the event loop, which may take two time slices
 INVITE_RETRIES = (TimeoutError, bp.LockLost, bp.NodeDown)
 FOR_ANY_THREAD = ("send", "cast, entity", "cast_method", "PubSub.broadcast")
 SETTLE_S = 0.05  # for the signals of a cancelled operation
@@ -114,6 +117,28 @@ async def orphaned(operation, bench):
     if operation.in_process and not (operation.has_effect and bench.has_warned("has ended")):
         await leaves_nothing(bench, before)
     await undo(operation, bench, task.result())
+
+
+async def in_a_loop(operation, bench):
+    """A task repeats it, whatever its outcome is. The event loop must turn."""
+
+    async def repeat():
+        turned = asyncio.Event()
+        asyncio.get_running_loop().call_soon(turned.set)
+        for _ in range(MAX_ROUNDS):
+            outcome = operation.run(bench)
+            if not inspect.isawaitable(outcome):
+                return await undo(operation, bench, outcome)
+            with suppress(bp.BarrelError, TimeoutError):
+                result = await outcome
+                if turned.is_set():
+                    await undo(operation, bench, result)
+            if turned.is_set():
+                return
+        holds(False, f"{MAX_ROUNDS} rounds hold the event loop")
+
+    if operation.gives_way:
+        await error_of(bench.start_task(repeat(), in_process=operation.in_process), bench)
 
 
 async def in_thread(operation, bench):
@@ -245,6 +270,7 @@ async def after_stop(operation, bench):
 #: In the order in which they can follow each other on one running node.
 IN_SEQUENCE = {
     "twice": twice,
+    "in_a_loop": in_a_loop,
     "cancelled": partial(cancel_everywhere, by_cancel),
     "timed_out": partial(cancel_everywhere, by_timeout),
     "in_cancel_scope": partial(cancel_everywhere, by_cancel_scope),
@@ -252,4 +278,5 @@ IN_SEQUENCE = {
     "orphaned": orphaned,
     "during_stop": during_stop,
     "after_stop": after_stop,
+    "in_a_loop_after_stop": in_a_loop,
 }

@@ -17,6 +17,7 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.process.time_slice import cooperative
 from barrel_p2p.term.annotations import converter_for, hints_of
 from barrel_p2p.term.hints import signature_of
 
@@ -24,6 +25,7 @@ MAX_NAME: Final = 200  # characters; with its prefixes it is an atom
 
 
 @loop_only("_context.runtime")
+@cooperative("_context.runtime")
 class Reminders:
     """Reminders are messages at a time. They are on the disk of every member, and fire even if nodes die.
 

@@ -1,0 +1,110 @@
+"""Keeps a loop of awaits that never have to wait from holding the event loop.
+
+Such an await gives way to other tasks once the time slice of this turn is used up. The models are tokio's cooperative
+budget and trio's checkpoints. The first await of a task in a turn always passes, so tasks act in the order in which
+they run.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable
+from functools import wraps
+from operator import attrgetter
+from typing import Any, Final, TypeVar
+
+Class = TypeVar("Class", bound=type)
+
+#: Seconds. Two slices stay well below the 0.1 s after which the log says that a process has blocked the event loop.
+SHARED_S: Final = 0.02
+#: The awaits of one task in a slice: about a millisecond. They also end a loop in a simulation, where no time passes.
+AWAITS: Final = 250
+
+
+class TimeSlice:
+    """The time that tasks share in one turn of the event loop.
+
+    Only a callback can tell that the loop has turned, and one in each turn would slow every round trip. So the rest of
+    a slice serves later turns too, and one turn may take two slices.
+    """
+
+    __slots__ = ("_awaits", "_awaits_left", "_end", "_has_turned", "_now", "_seconds", "_task")
+
+    def __init__(self, now: Callable[[], float], *, seconds: float = SHARED_S, awaits: int = AWAITS) -> None:
+        self._now = now
+        self._seconds = seconds
+        self._awaits = awaits
+        self._end = 0.0
+        self._awaits_left = 0
+        self._has_turned = True  # since the slice began
+        self._task: asyncio.Task[Any] | None = None  # The latest task that has had its first await in this turn.
+
+    async def give_way(self) -> None:
+        """Let the event loop turn if that is due. Await this where a cancellation loses nothing."""
+        if self.must_give_way():
+            await self.next_turn()
+
+    def must_give_way(self) -> bool:
+        """Count an await. A hot path asks this before ``next_turn``, which spares it the coroutine of ``give_way``."""
+        self._awaits_left -= 1
+        if self._awaits_left > 0 and self._now() < self._end:
+            return False
+        if asyncio.current_task() is self._task:
+            return True
+        self._admit_task()
+        return False
+
+    async def next_turn(self) -> None:
+        """Give way. That counts as the task's first await in the next turn."""
+        await asyncio.sleep(0)
+        self._admit_task()
+
+    def has_time(self) -> bool:
+        """Whether this turn has time left, whichever task asks. Each turn in which somebody asks has one slice."""
+        if self._has_turned:
+            self._begin()
+            return True
+        return self._now() < self._end
+
+    def _admit_task(self) -> None:
+        if self._has_turned:
+            self._begin()
+        self._task = asyncio.current_task()
+        self._awaits_left = self._awaits
+
+    def _begin(self) -> None:
+        self._end = self._now() + self._seconds
+        self._has_turned = False
+        asyncio.get_running_loop().call_soon(self._note_turn)
+
+    def _note_turn(self) -> None:
+        self._has_turned = True
+        self._task = None
+
+
+def cooperative(runtime: str, *, but: str = "") -> Callable[[Class], Class]:
+    """Let the public coroutines that a class defines give way before they begin, so that a cancellation loses nothing.
+
+    Args:
+        runtime: The attribute with the ``Runtime``, such as ``_context.runtime``. It may be None before the start.
+        but: The methods that clean up, or that always wait, with spaces between them.
+    """
+
+    def decorate(cls: Class) -> Class:
+        for name, method in list(vars(cls).items()):
+            if inspect.iscoroutinefunction(method) and name[0] != "_" and name not in but.split():
+                setattr(cls, name, _giving_way(method, attrgetter(runtime)))
+        return cls
+
+    return decorate
+
+
+def _giving_way(method: Callable[..., Awaitable[Any]], runtime_in: Callable[[Any], Any]) -> Callable[..., Any]:
+    @wraps(method)
+    async def coroutine(self: Any, /, *arguments: Any, **keywords: Any) -> Any:
+        if (runtime := runtime_in(self)) is not None:
+            await runtime.time_slice.give_way()
+        return await method(self, *arguments, **keywords)
+
+    return coroutine
