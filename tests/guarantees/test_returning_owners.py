@@ -173,3 +173,29 @@ async def test_the_first_node_releases_only_what_the_second_one_gains(world):
     second = await world.start("second", contact_nodes=[first.name])
     owner = first.node.placement.owner
     assert await listening == [("released", part) for part in range(64) if owner(part) == second.name]
+
+
+@pytest.mark.parametrize("seconds", [8, 14, 90])
+@story
+async def test_a_node_keeps_its_keys_while_its_only_peer_is_blocked(world, seconds):
+    healthy, busy = await world.cluster(2)
+    cache = await Cached.start(healthy, healthy)
+    for _ in range(5):  # in each phase of the heartbeats
+        busy.block(seconds)
+        await asyncio.sleep(seconds - 0.1)
+        assert seconds < 10 or healthy.node.members() == [healthy.name]  # The transport renews no lease of the peer.
+        await asyncio.sleep(12.5)
+    assert await cache.values() == {"old"}
+
+
+@story
+async def test_a_blocked_peer_does_not_hide_that_the_node_was_cut_off(world):
+    owner, busy = await world.cluster(2)
+    cache = await Cached.start(owner, owner)
+    busy.block(25)
+    await asyncio.sleep(5)
+    owner.unplug()
+    await asyncio.sleep(14)
+    owner.plug_in()
+    await asyncio.sleep(15)
+    assert await cache.values() == {"new"}

@@ -2,21 +2,47 @@
 
 They do that a lease after its last heartbeat has arrived. A node can't see its heartbeats arrive. It knows that they
 didn't if it has sent none for a lease, because it was paused, or if it has heard no member for a lease.
+
+A *rival* is a member that may have gone on meanwhile, and taken over this node's partitions. The node *rejoins* when it
+is back among rivals, and its services then drop what may be stale::
+
+    state      event                                  next state  rejoins
+    HELD       a lease without a delivered heartbeat  ALONE or CONTESTED
+    ALONE      a member is heard                      HELD        if that member is older than the silence
+    CONTESTED  a member is heard                      HELD        yes
+    CONTESTED  a tick ends a pause of a lease         WOKEN       yes
+    WOKEN      a member is heard                      HELD        no
+    WOKEN      a tick                                 CONTESTED   no
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from enum import Enum, auto
 
 from barrel_p2p.membership.peer import Peer
 from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.term.types import Atom
 
 
+class LeaseState(Enum):
+    HELD = auto()
+    """A member was heard after a heartbeat that is less than a lease old."""
+    ALONE = auto()
+    """The lease has ended, and no rival was known then."""
+    CONTESTED = auto()
+    """The lease has ended, and a rival was known then."""
+    WOKEN = auto()
+    """As ``CONTESTED``, but the last tick has rejoined already."""
+
+
 class OwnLease:
     """The times are monotonic seconds.
 
+    Invariant: ``_delivered_at <= _beat_at``.
+
     Attributes:
+        heard_at: When a member last gave a sign of life.
         on_rejoin: Functions to call when this node is back after the end of its lease. A node that was alone, or
             that knows all other members to have exited, has missed nothing.
     """
@@ -24,54 +50,54 @@ class OwnLease:
     def __init__(self, table: MembershipTable, lease_s: float, now: float) -> None:
         self._table = table
         self._lease_s = lease_s
-        self._beat_at = now
-        self._heard_at = now
-        self._delivered_at = now  # The last heartbeat before a member was heard. Later ones may be lost.
-        self._has_ended = False  # and no member was heard since
-        self._may_have_rivals = False  # when it ended
-        self._has_just_woken = False  # The last tick has reported a pause.
+        self.state = LeaseState.HELD
+        self.heard_at = now
+        self._beat_at = now  # The latest heartbeat of this node.
+        self._delivered_at = now  # The latest heartbeat before a member was heard. Later ones may be lost.
         self.on_rejoin: list[Callable[[], None]] = []
 
     def ticked(self, now: float, *, beat: bool) -> None:
         """Calls may be queued after a pause. So the node rejoins at once, and not when it hears a member."""
-        # A node that is alone has no queued calls of members, so it can wait until it hears one.
-        was_alone = self._has_ended and not self._table.has_other_members
-        self._check(now)
+        # A node that has lost all members has no queued calls of theirs, so it can wait until it hears one.
+        was_isolated = self.state is not LeaseState.HELD and not self._table.has_other_members
         was_paused = now - self._beat_at >= self._lease_s
-        self._has_just_woken = self._may_have_rivals and was_paused and not was_alone
+        if self.state is LeaseState.WOKEN:
+            self.state = LeaseState.CONTESTED
+        self._expire(now)
         if beat:
             self._beat_at = now
-        if self._has_just_woken:
+        if self.state is LeaseState.CONTESTED and was_paused and not was_isolated:
+            self.state = LeaseState.WOKEN
             self._rejoin(now)
 
     def heard(self, node: Atom, now: float) -> None:
-        """A neighbour has given a sign of life."""
+        """A neighbour has given a sign of life. Its transport may do that while its event loop is blocked."""
         peer = self._table[node]
         if peer.is_client:
             return
-        self._check(now)
-        # A firewall can make a living node look killed.
-        has_rivals = self._may_have_rivals or self._was_known(peer)
-        must_rejoin = self._has_ended and has_rivals and not self._has_just_woken
-        self._heard_at = now
-        self._has_ended = self._may_have_rivals = False
+        self._expire(now)
+        # A firewall can make a living node look killed, so that it didn't count as a rival.
+        is_hidden_rival = self.state is LeaseState.ALONE and self._is_older_than_silence(peer)
+        must_rejoin = self.state is LeaseState.CONTESTED or is_hidden_rival
+        self.state = LeaseState.HELD
+        self.heard_at = now
         if must_rejoin:
             self._rejoin(now)
         self._delivered_at = self._beat_at
 
-    def _check(self, now: float) -> None:
-        """Judge the other members now, because their records are forgotten during a long isolation."""
-        if not self._has_ended and now - self._delivered_at >= self._lease_s:
-            self._has_ended = True
-            self._may_have_rivals = any(self._may_have_gone_on(peer) for peer in self._table)
+    def _expire(self, now: float) -> None:
+        """Look for rivals as soon as the lease ends, because their records are forgotten during a long isolation."""
+        if self.state is LeaseState.HELD and now - self._delivered_at >= self._lease_s:
+            has_rival = any(self._is_rival(peer) for peer in self._table)
+            self.state = LeaseState.CONTESTED if has_rival else LeaseState.ALONE
 
-    def _may_have_gone_on(self, peer: Peer) -> bool:
-        is_member = peer.library is not None and not peer.is_client
-        return is_member and self._was_known(peer) and not (peer.has_exited or peer.was_killed)
+    def _is_rival(self, peer: Peer) -> bool:
+        has_ended = peer.has_exited or peer.was_killed
+        return self._is_older_than_silence(peer) and not peer.is_client and not has_ended
 
-    def _was_known(self, peer: Peer) -> bool:
-        """Whether this run of a node is older than the silence."""
-        return peer.library is not None and peer.known_since <= self._heard_at
+    def _is_older_than_silence(self, peer: Peer) -> bool:
+        """Whether this run of a node was known when a member was last heard. A later run has taken over nothing."""
+        return peer.library is not None and peer.known_since <= self.heard_at
 
     def _rejoin(self, now: float) -> None:
         self._beat_at = now

@@ -41,6 +41,7 @@ from barrel_p2p.replication.wire import delta_slices
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.deprecated import DeprecatedLogger
 from barrel_p2p.support.machine import next_beat
+from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom, Pid
 
@@ -56,6 +57,7 @@ GOODBYE_PAUSE_S: Final = 0.01  # The poll interval while the goodbye is being se
 GOODBYE_LOOKS: Final = 20
 SWEEP_S: Final = 30.0  # The interval between searches for records that can go.
 OVERDUE_TICKS: Final = 2.5  # A neighbour's heartbeat is due after two ticks. After this time its path is checked.
+SILENT_TICKS: Final = 3  # A node that has heard no member for this time asks their transports.
 
 #: By the ``reason`` of ``NotConnected``. Any other failure is a refusal.
 _DIAL_FAILURES: Final[dict[str, DialFailure]] = {
@@ -126,6 +128,7 @@ class Membership(PeerListener, NodeService):
         self._next_urgent = self._next_sweep = context.now()
         self._period = round(context.now() / self._tick_s) // 2  # of the last tick. Each period has one heartbeat.
         self._timers = Timers(context)
+        self._transport_probes = Tasks(context.runtime.loop)
         self._is_busy = False  # The last tick came late.
         self._tick_due = self._aligned(self._tick_s)
         self._timers.start_at("tick", self._tick_due, self._tick)
@@ -200,6 +203,7 @@ class Membership(PeerListener, NodeService):
     async def stop(self) -> None:
         """Tell the others that this node stops. Wait until that has left, because a closed channel drops it."""
         self._timers.close()
+        self._transport_probes.cancel()
         self._address_hints.stop()
         self._changes.clear()
         await self.paths.stop()
@@ -289,6 +293,7 @@ class Membership(PeerListener, NodeService):
         self._hear_erlang_neighbours()
         self.own_lease.ticked(self._context.now(), beat=beat)
         self._check_neighbours()
+        self._probe_transports()
         if self._context.is_client and not self._overlay.active:
             self._repairs.attach_client()
         self._write_tick(beat=beat, broadcast=self._replication.mixed, late_ms=late_ms)
@@ -314,6 +319,23 @@ class Membership(PeerListener, NodeService):
         has_silent = any(self.table[peer].path is PathState.SILENT for peer in self._replication.neighbours)
         if late or has_silent:
             self._repairs.bypass(may_dial=has_silent)
+
+    def _probe_transports(self) -> None:
+        """A member whose event loop is blocked says nothing. But its transport shows that this node isn't cut off.
+
+        Over TCP nothing shows that in time, because a proxy may acknowledge bytes in the member's place.
+        """
+        is_silent = self._context.now() - self.own_lease.heard_at > SILENT_TICKS * self._tick_s
+        if not is_silent or self._context.is_client or self._context.options.over_tcp:
+            return
+        for peer in self._heard_at:
+            if not self.table[peer].is_client:
+                self._transport_probes.start(self._hear_transport(peer))
+
+    async def _hear_transport(self, peer: Atom) -> None:
+        channel = self._context.channel(peer)
+        if channel is not None and await channel.connection.probe(self._tick_s):
+            self.own_lease.heard(peer, self._context.now())
 
     def _hear_erlang_neighbours(self) -> None:
         """Their heartbeats are broadcasts, so only their leases show that they arrive."""

@@ -60,6 +60,10 @@ class TimeSlice:
         await asyncio.sleep(0)
         self._admit_task()
 
+    def after_step(self, callback: Callable[[], None]) -> None:
+        """Call back once the current task has ended or begun to wait, and before it continues."""
+        asyncio.get_running_loop().call_soon(callback)
+
     def has_time(self) -> bool:
         """Whether this turn has time left, whichever task asks. Each turn in which somebody asks has one slice."""
         if self._has_turned:
@@ -76,7 +80,7 @@ class TimeSlice:
     def _begin(self) -> None:
         self._end = self._now() + self._seconds
         self._has_turned = False
-        asyncio.get_running_loop().call_soon(self._note_turn)
+        self.after_step(self._note_turn)
 
     def _note_turn(self) -> None:
         self._has_turned = True

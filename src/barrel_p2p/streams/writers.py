@@ -31,14 +31,13 @@ class Writers:
 
     async def take_turn(self, *, give_way: bool = False) -> None:
         """Return once the current task may write. With ``give_way``, the event loop turns before."""
-        loop = asyncio.get_running_loop()
-        task = asyncio.current_task(loop)
+        task = asyncio.current_task()
         must_queue = self.holder is not None and self.holder is not task
         if not (must_queue or give_way):
             return
         try:
             if must_queue:
-                self._waiting[task] = loop.create_future()
+                self._waiting[task] = asyncio.get_running_loop().create_future()
                 await self._waiting[task]
             else:
                 self.holder = task
@@ -48,7 +47,7 @@ class Writers:
             self._waiting.pop(task, None)
             if self.holder is task:
                 self._is_suspended = False
-                loop.call_soon(self._pass_on)
+                self._time_slice.after_step(self._pass_on)
             del task  # It may hold an error, whose traceback holds this frame.
 
     def _pass_on(self) -> None:

@@ -1,0 +1,55 @@
+"""The table in the docstring of ``own_lease.py``."""
+
+import pytest
+
+from barrel_p2p import Atom
+from barrel_p2p.membership.own_lease import LeaseState, OwnLease
+from barrel_p2p.membership.peer import Peer, State
+
+PEER = Atom("peer@host")
+LEASE_S = 10
+HELD, ALONE, CONTESTED, WOKEN = LeaseState
+
+
+class Table(dict):
+    """The records of the other nodes."""
+
+    has_other_members = True
+
+    def __iter__(self):
+        return iter(self.values())
+
+
+def silence(seconds):
+    return [("tick", second) for second in range(1, seconds + 1)]
+
+
+@pytest.mark.parametrize(
+    ("peer_state", "known_since", "events", "state", "rejoins"),
+    [
+        (State.ALIVE, 0, silence(9), HELD, 0),
+        (State.ALIVE, 0, [*silence(9), ("heard", 9), ("tick", 18)], HELD, 0),
+        (State.ALIVE, 0, silence(10), CONTESTED, 0),
+        (State.ALIVE, 0, [*silence(10), ("heard", 11)], HELD, 1),
+        (State.ALIVE, 0, [("tick", 10)], WOKEN, 1),
+        (State.ALIVE, 0, [("tick", 10), ("heard", 10)], HELD, 1),
+        (State.ALIVE, 0, [("tick", 10), ("tick", 11)], CONTESTED, 1),
+        (State.ALIVE, 0, [("heard", 10), ("tick", 10)], HELD, 1),
+        (State.ALIVE, 5, silence(10), ALONE, 0),
+        (State.ALIVE, 5, [*silence(10), ("heard", 11)], HELD, 0),
+        (State.ENDED, 0, silence(10), ALONE, 0),
+        (State.ENDED, 0, [*silence(10), ("heard", 11)], HELD, 1),
+    ],
+)
+def test_transitions(peer_state, known_since, events, state, rejoins):
+    peer = Peer(PEER, False, "python", 1, 1, peer_state, known_since=known_since)
+    lease = OwnLease(Table({PEER: peer}), LEASE_S, 0)
+    rejoined = []
+    lease.on_rejoin.append(lambda: rejoined.append(lease.state))
+    for event, now in events:
+        if event == "tick":
+            lease.ticked(now, beat=True)
+        else:
+            lease.heard(PEER, now)
+        assert lease._delivered_at <= lease._beat_at
+    assert (lease.state, len(rejoined)) == (state, rejoins)
