@@ -148,6 +148,10 @@ sim-long: setup  ## The long forms, for a release: 200 whole nodes, a day beside
 sim-seeds: setup  ## All seeds of the random stories, of which CI runs only the first (some fifteen minutes of CPU time)
 	TEST_SEEDS=release $(PYTEST) -n auto $$(grep -rl --include='test_*.py' for_release= tests)
 
+sim-shifts: setup  ## The simulated tests with other seeds and names; counts the failures of each (SHIFTS="1 3"; QUICK=1 leaves out the slow tests)
+	PYTHONPATH=tests $(BIN)/python -m harness.shift_sweep $(or $(SHIFTS),1 3) $(if $(QUICK),-m "not slow") $(call workers,auto) tests/simulation \
+	    $$(grep -rlE --include='test_*.py' 'World\b|harness\.(stories|shifts)' tests/unit tests/property tests/guarantees tests/workloads)
+
 sim-sick: setup  ## Each feature beside a sick node, and after random faults (SEEDS=200: some twenty minutes of CPU time)
 	TEST_SEEDS=$(or $(SEEDS),200) $(PYTEST) -n auto tests/simulation/membership/test_sick_node.py
 
@@ -240,7 +244,8 @@ bench-load: optimized postgres  ## Three hosts at three times their capacity (so
 
 release-check:  ## All checks of a release (root only, some hours)
 	.ci/run
-	.ci/run audit docs test-released test-as-user test-windows test-tools test-allocator alerts fuzz oracle sim sim-long sim-seeds sim-sick sim-recovery chaos
+	.ci/run audit docs test-released test-as-user test-windows test-tools test-allocator alerts fuzz oracle sim sim-long sim-seeds sim-shifts sim-sick sim-recovery chaos
+	$(MAKE) sim-shifts SHIFTS="4 20" QUICK=1
 	$(MAKE) workloads SEEDS=50
 	for seed in 1 2 3 4 5; do $(MAKE) chaos-entities SEED=$$seed || exit; done
 	$(MAKE) optimized

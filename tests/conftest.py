@@ -9,6 +9,8 @@ chooses one loop for all. A test that fails shows its loop.
 ``TEST_WITHOUT_GIL=1`` fails each test after which the GIL is on. Any import can turn it on.
 
 ``TEST_PAUSES=0.3`` stops each worker for 0.3 s at random moments. It finds tests that depend on the speed of a machine.
+
+``TEST_SHIFT=3`` gives every simulated world another seed. It finds tests that hold only for their own.
 """
 
 from __future__ import annotations
@@ -30,7 +32,7 @@ from hypothesis import HealthCheck, Phase, settings
 
 from barrel_p2p.support.log_limit import LIMIT
 from barrel_p2p.testing.memory import directory_in_memory
-from harness import async_tests, cpu_timeout, needs, pauses, slow_path, stages, tiers
+from harness import async_tests, cpu_timeout, needs, pauses, shifts, slow_path, stages, tiers
 from harness.async_tests import async_fixture
 from harness.cluster import Cluster, new_cluster
 from harness.erlang.nodes import Epmd
@@ -73,6 +75,7 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(cpu_timeout)
     config.pluginmanager.register(needs)
     config.pluginmanager.register(stages)
+    shifts.shift_worlds()
 
 
 def pytest_collection() -> None:

@@ -39,7 +39,7 @@ def real_roster():
     async def story(world):
         return member((await two_hosts(world))[0]).machine.roster
 
-    return World(1).play(story)
+    return World().play(story)
 
 
 def messages():
@@ -104,7 +104,7 @@ def test_no_message_of_a_member_raises_an_error(script):
         assert host.running
         assert [line for line in world.log if "internal error" in str(line)] == []
 
-    World(1).play(story)
+    World().play(story)
 
 
 @pytest.mark.parametrize("flood", ["votes", "writes", "keys"])
@@ -123,6 +123,6 @@ def test_little_waits_for_a_slow_disk(flood):
         host.kill()
         return waiting
 
-    orders, votes, records = World(1).play(story)
+    orders, votes, records = World().play(story)
     assert orders + votes > 0
     assert orders <= 130 and votes <= MAX_HELD and records <= MAX_HELD + 1

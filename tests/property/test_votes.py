@@ -29,6 +29,7 @@ from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
 from barrel_p2p.term.types import Atom, Pid
 from harness.names import nth
 from harness.samples import seeds
+from harness.shifts import shifted
 from harness.timeline import Timeline
 
 pytestmark = pytest.mark.slow
@@ -94,7 +95,7 @@ class Node:
 class ElectionModel(Timeline):
     def __init__(self, seed: int) -> None:
         super().__init__()
-        self.rng = Random(seed)
+        self.rng = Random(shifted(seed))
         self.election = nth(seed)
         self.creations = count(1)
         self.side = dict.fromkeys(NAMES, 0)

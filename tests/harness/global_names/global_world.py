@@ -15,6 +15,7 @@ from barrel_p2p.global_names.machine import GlobalNames
 from barrel_p2p.global_names.wire import METHODS, ResolveName
 from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
 from barrel_p2p.term.types import Atom, Pid
+from harness.shifts import shifted
 from harness.timeline import Timeline
 
 Thunk = Callable[[], None]
@@ -243,7 +244,7 @@ class Member:
 class GlobalWorld(Timeline):
     def __init__(self, seed: int, names: str, *, mesh: bool = True) -> None:
         super().__init__()
-        self.rng = random.Random(seed)
+        self.rng = random.Random(shifted(seed))
         self.mesh = mesh
         self.members: dict[Atom, Member] = {}
         self._links: dict[tuple[Atom, Atom], int] = {}  # epoch of each link that is up, by its sorted ends

@@ -402,7 +402,7 @@ class Run:
 def run(program):
     result = Run(program)
     try:
-        World(1).play(result.story)
+        World().play(result.story)
     except BarrelError as error:
         result.fail("ends", f"{error!r:.200}")
     return result

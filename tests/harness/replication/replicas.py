@@ -31,6 +31,7 @@ from barrel_p2p.term.codec import decode, encode
 from barrel_p2p.term.types import Atom
 from harness.names import NAMES
 from harness.replication.contents import value_of
+from harness.shifts import shifted
 
 TTL_MS = 1000
 KEYS: list[Any] = [1, 1.0, True, NAMES["cyrillic"], Atom(NAMES["cyrillic"]), (1, [2.0])]
@@ -40,7 +41,7 @@ class ReplicaWorld:
     """Some replicas. Of 100 messages, ``lossy`` vanish and ``doubled`` come twice."""
 
     def __init__(self, seed: int, *, nodes: int = 3, lossy: int = 20, doubled: int = 10, steps: int = 120) -> None:
-        self.rng = random.Random(seed)
+        self.rng = random.Random(shifted(seed))
         self.wall = 1_795_337_344_000
         self.steps, self.lossy, self.doubled = steps, lossy, doubled
         self.names = [Atom(f"n{number}@h") for number in range(nodes)]

@@ -91,7 +91,7 @@ def test_a_reminder_wakes_its_entity_once(make_store, fault):
         assert sorted(woken) == [(key, name) for key in KEYS for name in ("expire", "nudge")]
         assert not [line for line in world.log if line.level >= logging.ERROR]
 
-    World(1).play(play)
+    World().play(play)
 
 
 @pytest.mark.slow
@@ -108,7 +108,7 @@ def test_a_reminder_that_is_replaced_while_it_waits_in_the_mailbox_does_not_run(
         await asyncio.sleep(10)
         assert woken == [("ann", "expire")]
 
-    World(1).play(play)
+    World().play(play)
 
 
 @either_store
@@ -129,7 +129,7 @@ def test_a_crash_is_retried_and_the_callback_can_set_its_reminder_again_or_stop(
             with pytest.raises(Refused):
                 await remind(host, "ann", mistake)
 
-    World(1).play(play)
+    World().play(play)
 
 
 @pytest.mark.slow
@@ -167,7 +167,7 @@ def test_a_backup_has_the_reminders(make_store, make_target, tmp_path, monkeypat
         await asyncio.sleep(20)
         assert {("moved on", "expire"), ("half restored", "nudge")} <= set(woken) and is_clean([new], target)
 
-    World(1).play(play)
+    World().play(play)
 
 
 @story
@@ -224,7 +224,7 @@ def test_init_does_not_replace_the_reminder_that_has_woken_the_entity(store):
         await asyncio.sleep(100)
         assert [round((time - since) / 10) for time in woken] == [3, 6, 9]
 
-    World(seed=1).play(play)
+    World().play(play)
 
 
 @dataclass

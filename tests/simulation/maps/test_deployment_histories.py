@@ -27,7 +27,7 @@ def test_a_random_history_has_no_fault(seed):
 
 def test_the_checker_notices_a_stop_that_hands_nothing_over(monkeypatch):
     def faults():
-        return World(seed=1).play(lambda world: faults_of(world, 3, [short_job]))
+        return World().play(lambda world: faults_of(world, 3, [short_job]))
 
     async def do_nothing(*_, **__):
         pass

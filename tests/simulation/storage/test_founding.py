@@ -47,7 +47,7 @@ def test_a_new_host_behind_an_empty_seed_finds_the_saved_states(end, away, seed_
         assert await ask(new, "during", timeout=30) == [["before", "during"]] * len(KEYS)
         assert not logged(world, "another roster")
 
-    World(1).play(replace_seed)
+    World().play(replace_seed)
 
 
 @pytest.mark.slow

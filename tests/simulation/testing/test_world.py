@@ -28,6 +28,7 @@ from barrel_p2p import (
 from barrel_p2p.testing.scenario import Clocks, Network
 from barrel_p2p.testing.world import Killed, World, WorldFailed
 from harness.paths import ROOT
+from harness.shifts import shift_worlds, shifted
 from harness.stories import story
 
 
@@ -135,7 +136,7 @@ def test_an_exception_in_a_callback_fails_the_world():
         await alice.run(lambda: asyncio.get_running_loop().call_later(1, lambda: 1 / 0))
         await asyncio.sleep(2)
 
-    with pytest.raises(WorldFailed, match=r"seed 1, at 1\.000 s: alice@") as failed:
+    with pytest.raises(WorldFailed, match=rf"seed {shifted(1)}, at 1\.00[01] s: alice@") as failed:
         World().play(run)
     assert isinstance(failed.value.__cause__, ZeroDivisionError)
 
@@ -472,4 +473,5 @@ async def test_a_slow_disk_delays_saves(world):
 
 
 if __name__ == "__main__":
+    shift_worlds()
     print(World(7).play(busy_life))

@@ -60,6 +60,7 @@ class World:
         self.links = Links(network, self.clock, Random(f"links {seed}"))
         self.hosts: dict[str, Host] = {}
         self._clocks = clocks
+        self._subnet = "10.0"  # of the hosts whose names have no address
         self._loops: list[VirtualLoop] = []
         self._log = Log(self.clock, self._fail)
         self.log: Sequence[Line] = self._log.lines
@@ -139,7 +140,7 @@ class World:
         if "@" not in name:
             number = len(self.hosts) + 1
             known = (whole for whole in self.hosts if whole.startswith(f"{name}@"))
-            name = next(known, f"{name}@10.0.{number >> 8}.{number & 255}")
+            name = next(known, f"{name}@{self._subnet}.{number >> 8}.{number & 255}")
         if name not in self.hosts:
             self.hosts[name] = Host(name, self.links, self._clocks, Random(f"{name} {self.seed}"), self._new_loop)
         return self.hosts[name]
