@@ -6,6 +6,7 @@ import asyncio
 import random
 import signal
 import socket
+import time
 
 import pytest
 
@@ -180,9 +181,10 @@ async def test_a_restarted_peer_on_the_same_port_resets_old_connections() -> Non
 
 
 class Tap(LossyPath):
-    """Loses nothing, and keeps the last packet of the acceptor."""
+    """Loses nothing, and keeps the last packet of the acceptor and of the dialer."""
 
     last = b""
+    last_of_dialer = b""
 
     def datagram_received(self, data: bytes, sender: tuple[str, int]) -> None:
         if sender == self._target:
@@ -190,25 +192,54 @@ class Tap(LossyPath):
             assert self._dialer is not None
             self.transport.sendto(data, self._dialer)
         else:
+            self.last_of_dialer = data
             self._dialer = sender
             self.transport.sendto(data, self._target)
 
 
-async def test_a_listener_has_no_reset_for_a_connection_that_its_node_has_dialed() -> None:
-    """Whoever sees one packet could fetch that reset, and end the connection with it (RFC 9000, section 21.11)."""
-    long_header = 0x80
-    unknown_version = b"\xc0\x0a\x0a\x0a\x0a\x08" + bytes(1200)  # always gets an answer with a long header
+LONG_HEADER = 0x80
+UNKNOWN_VERSION = b"\xc0\x0a\x0a\x0a\x0a\x08" + bytes(1200)  # always gets an answer with a long header
+
+
+async def resets_for(packets: list[bytes], address: tuple[str, int]) -> list[bytes]:
+    """Send packets to a listener, and return its answers. One more packet with a certain answer marks their end."""
+    resets = []
+    with socket.socket(type=socket.SOCK_DGRAM) as asker:
+        asker.setblocking(False)
+        for packet in (*packets, UNKNOWN_VERSION):
+            asker.sendto(packet, address)
+        while not (answer := await asyncio.get_running_loop().sock_recv(asker, 2000))[0] & LONG_HEADER:
+            resets.append(answer)
+    return resets
+
+
+async def test_a_new_run_resets_a_burst_of_old_packets_within_a_budget_and_answers_no_stranger() -> None:
     async with sites() as (left, right):
         tap = Tap(right.address, random.Random(1))
         await left.dial(await tap.open())
-        await until(lambda: not tap.last[0] & long_header)
+        await until(lambda: not tap.last_of_dialer[0] & LONG_HEADER)
         tap.transport.close()
-        with socket.socket(type=socket.SOCK_DGRAM) as asker:
-            asker.setblocking(False)
-            asker.sendto(tap.last.ljust(100), left.address)
-            asker.sendto(unknown_version, left.address)
-            first_answer = await asyncio.get_running_loop().sock_recv(asker, 2000)
-    assert first_answer[0] & long_header
+        old = tap.last_of_dialer[:60].ljust(60)
+        foreign = old[:1] + bytes(8) + old[9:]
+        new_run = await Site().listen()  # with the same reset key
+        began = time.monotonic()
+        assert not await resets_for([foreign] * 50, new_run.address)
+        batches = [await resets_for([old] * 50, new_run.address) for _ in range(30)]
+        refilled = 50 * (time.monotonic() - began)
+        await new_run.transport.close()
+    assert [len(batch) for batch in batches[:20]] == [50] * 20
+    assert sum(map(len, batches)) <= 1000 + refilled
+    assert all(len(reset) < len(old) for batch in batches for reset in batch)
+
+
+async def test_a_listener_has_no_reset_for_a_connection_that_its_node_has_dialed() -> None:
+    """Whoever sees one packet could fetch that reset, and end the connection with it (RFC 9000, section 21.11)."""
+    async with sites() as (left, right):
+        tap = Tap(right.address, random.Random(1))
+        await left.dial(await tap.open())
+        await until(lambda: not tap.last[0] & LONG_HEADER)
+        tap.transport.close()
+        assert not await resets_for([tap.last.ljust(100)], left.address)
 
 
 class SlowWayBack(LossyPath):

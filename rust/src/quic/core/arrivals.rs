@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 
 /// Batches read in one call, so that a flood on one socket leaves time for the others.
 const RECEIVE_ROUNDS: usize = 4;
+/// The bit of a packet's first byte that marks a long header (RFC 9000, section 17.2).
+const LONG_HEADER: u8 = 0x80;
 
 /// A datagram that belongs to a connection.
 struct Packet {
@@ -93,7 +95,7 @@ impl Core {
                 Some(DatagramEvent::NewConnection(new)) => {
                     dialers.push((new, size as u64, meta.dst_ip));
                 }
-                Some(DatagramEvent::Response(transmit)) => self.respond(fd, transmit),
+                Some(DatagramEvent::Response(transmit)) => self.respond(fd, transmit, now),
                 None => {}
             }
         }
@@ -157,8 +159,13 @@ impl Core {
     }
 
     /// Sends what quinn has answered to a datagram without a connection.
-    fn respond(&mut self, fd: RawFd, transmit: Transmit) {
-        if let Some(endpoint) = self.endpoints.get_mut(&fd) {
+    fn respond(&mut self, fd: RawFd, transmit: Transmit, now: Instant) {
+        let Some(endpoint) = self.endpoints.get_mut(&fd) else {
+            return;
+        };
+        // Only a stateless reset has a short header. The gate has limited the other answers.
+        let is_reset = self.packet.first().is_some_and(|b| b & LONG_HEADER == 0);
+        if !is_reset || endpoint.resets.take(now) {
             endpoint.socket.send(transmit, &self.packet);
         }
     }

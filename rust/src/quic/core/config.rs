@@ -10,6 +10,7 @@ use quinn_proto::{
 };
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// First packets in one batch that wait for the gate's verdict, and the bytes that may follow each.
 const MAX_INCOMING: usize = 1024;
@@ -104,6 +105,8 @@ fn endpoint(reset_key: &[u8]) -> Result<EndpointConfig, String> {
     config
         .cid_generator(move || Box::new(ConnectionIds::new(&reset_key)))
         .grease_quic_bit(false)
+        // quinn's limit allows no burst. `Endpoint::resets` takes its place.
+        .min_reset_interval(Duration::ZERO)
         .max_udp_payload_size(65_527)
         .map_err(|e| e.to_string())?;
     Ok(config)

@@ -1,11 +1,17 @@
 //! One socket with its quinn endpoint: the listener, or one dialed connection.
 
 use super::config::Configs;
+use crate::budget::Bucket;
 use crate::quic::socket::Socket;
 use quinn_proto::ConnectionHandle;
 use std::collections::HashMap;
 use std::io;
 use std::net::SocketAddr;
+
+/// All peers of a killed run ask at about the same time, and a node has up to about this many clients.
+const RESET_BURST: u64 = 1000;
+/// quinn's default rate. It limits what replayed packets with a forged source make us send to others.
+const RESETS_PER_SECOND: u64 = 50;
 
 pub struct Endpoint {
     pub socket: Socket,
@@ -17,6 +23,8 @@ pub struct Endpoint {
     pub is_listener: bool,
     /// Packets that belong to no connection are dropped unread at the moment.
     pub is_shut: bool,
+    /// The budget of stateless resets. quinn makes one only for an id of ours, and shorter than its cause.
+    pub resets: Bucket,
 }
 
 impl Endpoint {
@@ -33,6 +41,7 @@ impl Endpoint {
             address,
             is_listener,
             is_shut: false,
+            resets: Bucket::new(RESET_BURST, RESETS_PER_SECOND),
         })
     }
 
