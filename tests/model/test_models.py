@@ -36,6 +36,7 @@ def search(directory: Path, model: str, macros: str) -> str:
     [
         ("agreement", ""),
         ("collection", ""),
+        ("renewal", ""),
         ("forks", ""),
         ("forks", "SERVE"),
         ("survivor", ""),
@@ -62,6 +63,7 @@ def test_no_state_violates_the_model(tmp_path, model, macros):
         ("agreement", "IGNORES_ACCEPTED", ""),
         ("agreement", "IGNORES_PROMISE", ""),
         *(("collection", fault, "") for fault in ("NO_FLOOR", "ONLY_MAJORITY", "LATE_COPY", "KEEPS_ROWS")),
+        *(("renewal", fault, "") for fault in ("FEARS_OWN", "FEARS_FLOOR", "SHARES_EPOCH", "NO_READ", "IGNORES_WRITE")),
         ("forks", "DONATES_ALL", ""),
         *(("forks", fault, "SERVE") for fault in ("DONATES_ALL", "DROPS_OWN", "NEVER_YIELDS", "NO_WAIT", "BLAMES_OLD")),
         ("founding", "NO_WAIT", "AUTO_INIT"),

@@ -168,6 +168,30 @@ async def test_old_claims_go_on_saving_while_the_roster_grows_above_a_floor(worl
     assert len(store_of(first).machine.roster.present.members) == 3
 
 
+@pytest.mark.parametrize("rise", [1, 5])
+@story
+async def test_nothing_but_another_claim_makes_a_renewal_fail(world, rise):
+    """The claims renew themselves a millisecond apart, so a sweep finds one in each phase, and repeats its round."""
+
+    async def save(number, claim):
+        await asyncio.sleep(number / 1000)
+        await store.registers.write(claim, b"1")
+
+    async def raise_floor(by):
+        await host.run(collection._sweep, store.driver, store.machine.record.floor + by)
+
+    host, *_ = await world.cluster(3, app)
+    await put(host, "first", ["tea"])
+    store = store_of(host)
+    claims = [(await host.run(store.registers.take, "cart", Key(key).row()))[0] for key in range(40)]
+    await collect(world.hosts.values())
+    await raise_floor(1)
+    saving = host.run(lambda: asyncio.gather(*(save(number, claim) for number, claim in enumerate(claims))))
+    await asyncio.sleep(0.01)
+    await raise_floor(rise)
+    await saving
+
+
 # --- when two rosters meet --------------------------------------------------------------------------------------------
 
 

@@ -9,7 +9,9 @@ also writes back while a replica is away. ``read`` completes an unfinished write
 Attiya, Bar-Noy and Dolev's register.
 
 A replica without a row refuses the epochs below the floor (see ``collection``), also if nobody has taken the key. The
-claim then gets a new epoch, provided that the key is still as the claim has left it.
+claim then gets a new epoch, provided that the key is still as the claim has left it. Only another claim makes
+that renewal fail. So it tries a greater epoch if the floor has risen again, or if a repeated request may have met its
+own promise. That promise could also be a rival's, so it never counts as a grant (``tests/model/renewal.pml``).
 
 Two rosters give the same epochs, so after their merge no promise tells a claim that its history has lost. A merge takes
 a step of the roster. So a claim compares its version with the stored one once after each step.
@@ -221,11 +223,30 @@ class Registers(Store):
                 return
         if not history.knows(rows):
             return
-        round = await self._until_answered(Promise(key, floor + 1, LAST_VERSION), key[0])
+        epoch = floor + 1
+        while True:
+            round = await self._until_answered(Promise(key, epoch, LAST_VERSION), key[0])
+            if round.result == "granted":
+                break
+            if self._shows_rival(round, epoch):
+                return
+            epoch = max(epoch, self._machine.record.floor) + 1
         rows = _rows(round)
-        if round.result == "granted" and history.knows(rows):
-            history.epoch = floor + 1
+        if history.knows(rows):
+            history.epoch = epoch
             history.found = max(row.version for row in rows)
+
+    def _shows_rival(self, refused: Round, epoch: int) -> bool:
+        """Whether only another claim explains the refusal of a promise."""
+        for reply in refused.refusals.values():
+            if not reply.rows:
+                return True
+            row = reply.rows[0]
+            may_be_own = refused.is_repeated and row.promise == epoch
+            is_floor = row.version == NO_VERSION and row.promise <= self._machine.record.floor
+            if not may_be_own and not is_floor:
+                return True
+        return False
 
     async def read(self, kind: str, key: bytes) -> bytes | None:
         if key in self._driver.file.damaged:

@@ -44,6 +44,7 @@ class Round(Struct, eq=False):
         copies: The number of grants to wait for, while replicas remain that may give one.
         result: ``failed``: the only replica can't do it. ``no_quorum``: no majority could answer for too long.
             ``replaced``: the roster has another id.
+        is_repeated: A replica may have got the request twice.
     """
 
     request: Request
@@ -58,6 +59,7 @@ class Round(Struct, eq=False):
     refusals: dict[int, Reply] = field(default_factory=dict)
     failures: dict[int, str] = field(default_factory=dict)
     is_sent: bool = False
+    is_repeated: bool = False
 
     def damaged_replicas(self) -> list[int]:
         return [voter_id for voter_id, text in self.failures.items() if text == DAMAGED_COPY.failure]
@@ -184,6 +186,7 @@ class Rounds:
         reachable = windows.keys() | round.grants if round.grants else windows
         if not are_majorities(reachable, round.groups):
             return  # a promise that only a minority gives would end the process on the other side for nothing
+        round.is_repeated = round.is_sent
         round.is_sent = True
         for group in round.groups:
             for voter_id in group:
