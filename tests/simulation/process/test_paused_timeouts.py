@@ -143,6 +143,27 @@ async def test_a_gather_ends_with_its_timeouts_at_a_peer_that_takes_nothing(worl
     await scene.run_as(sender, program)
 
 
+@pytest.mark.parametrize("address", ADDRESSES)
+@story
+async def test_a_pool_that_gives_up_on_a_hung_node_prolongs_no_wait_for_it(world, address):
+    """The pool suspects its instance when the path falls silent, and again when the lease ends."""
+    timeout_s = 12
+
+    async def program():
+        for data in (bytes(BACKLOG), bytes(SIZE + 1)):
+            with pytest.raises(CallTimeout):
+                await scene.put("pid", data, 0.1)
+        began = world.now
+        with pytest.raises(CallTimeout):
+            await scene.put(address, bytes(2 * SIZE), timeout_s)
+        assert timeout_s - 0.01 <= world.now - began <= 1.1 * timeout_s
+
+    scene = await Scene().start(world)
+    world.link(scene.caller, scene.host).bandwidth = None
+    scene.host.block(100)
+    await scene.run_as("spawned process", program)
+
+
 @story
 async def test_short_stalls_do_not_add_up(world):
     async def program():

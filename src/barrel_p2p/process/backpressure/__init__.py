@@ -20,7 +20,8 @@ What is bounded:
 
 What ends each wait:
 
-- The channel drains or closes, or the mailbox has room. Nothing else ends the suspension for a message or a cast.
+- The channel drains or closes, or the mailbox has room. That ends the suspension for a message or a cast.
+- A pool has lost or suspects its instance on that node. Its calls pick again, and suspended senders go on.
 - A call is cancelled, or times out. ``waits.counts_towards_timeout`` decides whether its timeout runs meanwhile. A
   paused timeout still ends the wait for a channel once the peer has taken nothing for that long.
 - A process that waits for the calls of its tasks goes on when one has timed out, and none is left in the queue.

@@ -48,13 +48,15 @@ class Gate:
         send_probe: Sends a probe to the process of another node whose mailbox the gate guards, see ``Process.probe``.
         blocks_calls: If false, a call of a held process opens the gate after ``CALL_DELAY_S``. The next message to the
             full mailbox closes it again.
+        openings: How often it has opened.
         queue: The calls and streams that wait at the gate of a channel.
     """
 
-    __slots__ = ("_futures", "_held", "blocks_calls", "closed", "owner", "progress", "queue", "send_probe")
+    __slots__ = ("_futures", "_held", "blocks_calls", "closed", "openings", "owner", "progress", "queue", "send_probe")
 
     def __init__(self, owner: Process | None = None, *, progress: Progress | None = None) -> None:
         self.closed = False
+        self.openings = 0
         self.owner = owner
         self.progress: Final = progress
         self.send_probe: Callable[[list[Pid]], None] | None = None
@@ -75,19 +77,28 @@ class Gate:
     def open(self, *, keeps_queue: bool = False) -> None:
         """Let all held processes and waiting tasks go on. A queue that is kept moves only while the gate is open."""
         self.closed = False
+        self.openings += 1
         held, self._held = self._held, {}
         for process in held:
             process.released(self)
         if self.queue is not None and not keeps_queue:
             self.queue.end()  # Its waiters wake first. The calls that wait for the gate itself are younger.
-        futures, self._futures = self._futures, {}
-        for future in futures:
-            set_result(future, None)
+        self.wake()
         if self.queue is not None:
             self.queue.advance()
 
+    def wake(self) -> None:
+        """End the waits for a ``future``, whether or not the gate is open."""
+        futures, self._futures = self._futures, {}
+        for future in futures:
+            set_result(future, None)
+
+    def held_for_messages(self) -> list[Process]:
+        """The processes that are held for what they have sent, and not only for the calls of their tasks."""
+        return [process for process in self._held if (process.gates or {}).get(self) is Suspension.ALSO_TASKS]
+
     def future(self) -> asyncio.Future[None]:
-        """A future that is done once the gate opens. Each waiter needs its own."""
+        """A future that is done once the gate opens or wakes its waiters. Each waiter needs its own."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if self.closed:
             self._futures[future] = None

@@ -65,8 +65,9 @@ class _Turn(Struct, frozen=True):
 class _Waiter(NamedTuple):
     round: int
     ticket: int
+    kind: Kind
     is_short: bool
-    future: asyncio.Future[_Turn | None]  # None means that the queue has ended.
+    future: asyncio.Future[_Turn | None]  # None tells the waiter to look for a way again.
 
 
 class _Overdue(Struct):
@@ -211,14 +212,14 @@ class SendQueue:
         return self.is_congested and not fits(request, self._room // TINY_SHARE)
 
     async def wait(self, sender: Sender, server: Server | None = None, *, is_short: bool = False) -> bool:
-        """Wait for a turn, which must be used without an await. False: the queue has ended, so look for a way again."""
+        """Wait for a turn, which must be used without an await. False: the way may have changed, so look again."""
         if sender not in self._backlogs:
             self._backlogs[sender] = Backlog()
         round_ = self._backlogs[sender].add(server, self._round, is_short=is_short)
         self._length += 1
         try:
             with self._holding_if_overdue(sender):
-                return await self._wait_for_round(round_, is_short)
+                return await self._wait_for_round(round_, sender.kind, is_short)
         finally:
             self._leave(sender, server)
 
@@ -241,10 +242,23 @@ class SendQueue:
             set_result(waiter.future, None)
         self._heap.clear()
 
-    async def _wait_for_round(self, round_: int, is_short: bool) -> bool:
+    def release_users_of_pools(self) -> None:
+        """Let those go on who may find an instance on another node: calls of pools, and processes that have cast.
+
+        The gate stays closed. Other calls keep their places, and the time for which the peer has taken nothing.
+        """
+        for process in self.gate.held_for_messages():
+            if Sender(process.pid, "call") not in self._backlogs:  # Its next cast would overtake those calls.
+                self.resume(process)
+        for waiter in sorted(self._heap):
+            if waiter.kind == "pool":
+                set_result(waiter.future, None)
+        self.gate.wake()
+
+    async def _wait_for_round(self, round_: int, kind: Kind, is_short: bool) -> bool:
         ticket = next(self._tickets)
         while True:
-            waiter = _Waiter(round_, ticket, is_short, self._loop.create_future())
+            waiter = _Waiter(round_, ticket, kind, is_short, self._loop.create_future())
             heapq.heappush(self._heap, waiter)
             if not self.gate.closed:
                 self._wake_soon(1)

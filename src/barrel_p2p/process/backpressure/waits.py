@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Final, Literal
@@ -111,10 +111,13 @@ async def wait_for_turn(call: OutgoingCall, queue: SendQueue, server: Server | N
         return await queue.wait(_sender_of(call), server, is_short=is_short)
 
 
-async def wait_for_own_requests(call: OutgoingCall, node: Atom) -> bool:
+async def wait_for_own_requests(
+    call: OutgoingCall, node: Atom, has_other_way: Callable[[], bool] = lambda: False
+) -> bool:
     """Let the calls and replies of a process leave before its own task goes on. Return whether it has waited.
 
-    Calls of servers and entities need no such wait, because they queue behind those requests.
+    Calls of servers and entities need no such wait, because they queue behind those requests. The call of a pool
+    stops waiting if it ``has_other_way`` when the pool wakes it.
     """
     caller = caller_in(call.runtime)
     queue = call.runtime.send_queues.get(node)
@@ -123,8 +126,12 @@ async def wait_for_own_requests(call: OutgoingCall, node: Atom) -> bool:
     is_spawned = caller.coro is not None
     if call.callee != "pool" and not (is_spawned and call.callee in ("rpc", "stream")):
         return False
-    async with _limit(call, Wait.OWN_REQUESTS, queue.gate):
-        await queue.gate.future()
+    gate = queue.gate
+    openings = gate.openings
+    async with _limit(call, Wait.OWN_REQUESTS, gate):
+        await gate.future()
+        while gate.closed and gate.openings == openings and not has_other_way():
+            await gate.future()
     return True
 
 
