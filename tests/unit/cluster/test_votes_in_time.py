@@ -14,6 +14,7 @@ from barrel_p2p.cluster.election.votes import (
     MAX_ATTEMPTS,
     MAX_RAISES,
     PAUSE_S,
+    RETURN_S,
     SHORT_LEASE_S,
     VACANT_S,
     CandidacyStarted,
@@ -160,6 +161,36 @@ def test_after_a_resignation_the_next_candidate_does_not_wait_for_the_lease(netw
     network.run(VACANT_S)
     assert network.story()[2:] == [(A, Lost, REPORT), (B, Won, REPORT)]
     assert network.nodes[A].fence(CART, network.now) is not None
+
+
+def voters_asked_by(network: Network, node: Atom, since: float) -> set[Atom]:
+    return {peer for at, sender, peer, kind in network.sent if (sender, kind) == (node, "ask") and at >= since}
+
+
+def test_a_scout_waits_a_moment_for_the_first_voter_to_get_its_vote_back(network: Network) -> None:
+    """A rival that asks a little later gets that vote. If this scout had gone on, the two would split the votes."""
+    network.stand(A)
+    network.stand(E)
+    network.run(0.001)
+    network.cut = {B}
+    network.tell(A, Resigned(REPORT))
+    network.cut = set()
+    resigned_at = network.now
+    network.tell(E, LeaderLost(REPORT, A))
+    network.run(0.99 * RETURN_S)
+    assert voters_asked_by(network, E, resigned_at) == {B}
+    network.run(VACANT_S + 0.01 * RETURN_S)
+    assert network.story()[-1] == (E, Won, REPORT)
+
+
+def test_a_scout_skips_a_restarted_voter_at_once(network: Network) -> None:
+    network.stand(A)
+    network.nodes[B] = network.new_votes(B, network.now)
+    network.stand(B)
+    network.tell(A, Resigned(REPORT))
+    network.tell(B, LeaderLost(REPORT, A))
+    network.run(0)
+    assert network.story()[-1] == (B, Won, REPORT)
 
 
 @pytest.mark.parametrize("asks_already", [False, True])
