@@ -198,6 +198,11 @@ class NodeLeases(LeaseTable):
         lease = self._leases.get(node)
         return lease is not None and 0 < 4 * lease.left_ms <= 3 * lease.longest_ms
 
+    def is_at_risk(self, node: Atom) -> bool:
+        """Whether half of a lease has passed. Heartbeats that only take a longer way aren't that late."""
+        lease = self._leases.get(node)
+        return lease is not None and 0 < 2 * lease.left_ms <= lease.longest_ms
+
     # --- writing ------------------------------------------------------------------------------------------------------
 
     def write(self, operation: Tick | Heard | Vouched | Goodbye, wall_ms: int) -> Applied:

@@ -12,24 +12,27 @@ from barrel_p2p.term.types import Atom
 
 
 class OverlayRepairs:
-    """``is_late(node)`` tells whether the next heartbeat of a node is overdue."""
+    """``is_at_risk(node)`` tells whether half of the lease of a node has passed."""
 
-    def __init__(self, overlay: Overlay, table: MembershipTable, is_late: Callable[[Atom], bool], rng: Random) -> None:
+    def __init__(
+        self, overlay: Overlay, table: MembershipTable, is_at_risk: Callable[[Atom], bool], rng: Random
+    ) -> None:
         self._overlay = overlay
         self._table = table
-        self._is_late = is_late
+        self._is_at_risk = is_at_risk
         self._rng = rng
 
     def bypass(self, *, may_dial: bool) -> None:
         """Heartbeats of a member may have come through a neighbour that is silent now. Get them directly.
 
         In a young cluster one node can be the only neighbour of all others. Its loss must not end their leases.
+        A member with a full view drops a neighbour for this node, so heartbeats first get time to take a longer way.
         """
         if not self._overlay.has_room:
             return
         active = self._overlay.active
         others = [self._table[node] for node in self._table.python_members() if node not in active]
-        late = [peer for peer in others if peer.is_responsive and self._is_late(peer.name)]
+        late = [peer for peer in others if peer.is_responsive and self._is_at_risk(peer.name)]
         candidates = [peer for peer in late if peer.is_connected]
         if may_dial and not candidates:
             candidates = late

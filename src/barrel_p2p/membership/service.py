@@ -111,7 +111,7 @@ class Membership(PeerListener, NodeService):
         self.own_lease: Final = OwnLease(table, lease_ms / 1000, context.now())
         self.paths: Final = PathChecks(context, self._probed)
         self.relays: Final = Relays(context, overlay, self.table)
-        self._repairs = OverlayRepairs(overlay, self.table, self.is_late, context.rng)
+        self._repairs = OverlayRepairs(overlay, self.table, self._node_leases.is_at_risk, context.rng)
         self._farewell = Farewell(context, self._node_leases, self.table)
         self._address_hints = AddressHints(context, overlay, self.table)
         self._clock_watch = ClockWatch(context.name, replication.clock)

@@ -7,9 +7,11 @@ import pytest
 from barrel_p2p import receive, spawn
 from barrel_p2p.membership.peer import State
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.testing.world import World
 from harness.internals import kernel_of, service_of
 from harness.logs import warnings_of
+from harness.samples import seeds
 from harness.stories import story
 
 
@@ -19,27 +21,41 @@ async def run_jobs(host, job_s, count):
         await asyncio.sleep(job_s + 0.01)
 
 
-@pytest.mark.slow
-def test_a_pause_keeps_its_place_in_a_view_and_a_hang_loses_it():
-    """The seed is fixed, because this depends on the overlay. In one of five, nodes with room link to each other."""
-    World(2).play(pause_and_hang)
+def links_among(hosts):
+    names = {host.name for host in hosts}
+    return {frozenset((host.name, peer)) for host in hosts for peer in host.node.active_view() if peer in names}
+
+
+def has_chosen_a_neighbour(host):
+    """Until then a node insists on one, which may cut a link whether or not anybody pauses."""
+    machine = service_of(host.node, Overlay)._machine
+    return any(machine._channels[peer].chosen for peer in machine.active)
 
 
 async def pause_and_hang(world):
-    *others, busy = await world.cluster(9, active_size=4)
-    await asyncio.sleep(40)
-
-    def views():
-        return [set(host.node.active_view()) - {busy.name} for host in others]
-
-    before = views()
-    busy.block(7)
-    await asyncio.sleep(6.9)
-    assert views() == before
+    """Nodes with room may add links at any time."""
+    hosts = await world.cluster(7, active_size=3)
+    await asyncio.sleep(40 + 10 * world.rng.random())
+    await world.until(lambda: all(map(has_chosen_a_neighbour, hosts)), 600)
+    busy = world.rng.choice(hosts)
+    others = [host for host in hosts if host is not busy]
+    before = links_among(others)
+    busy.block(7.9)
+    await asyncio.sleep(7.8)
+    assert before <= links_among(others)
     await asyncio.sleep(10)
-    assert views() == before
+    assert before <= links_among(others)
     busy.block(100)
-    await world.until(lambda: views() != before, 60)
+    await asyncio.sleep(20)
+    assert not [host for host in others if busy.name in host.node.active_view()]
+    assert all(busy.name in line.text for line in warnings_of(world) if "counts as dead" in line.text)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(2, first=6, for_release=40))
+def test_a_pause_cuts_no_link_between_other_nodes_and_a_hang_ends_no_other_lease(seed):
+    """In the first two stories, heartbeats take a longer way around the paused node."""
+    World(seed).play(pause_and_hang)
 
 
 @pytest.mark.parametrize("pause_at", [4, 5, 6])

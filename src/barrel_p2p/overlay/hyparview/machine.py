@@ -459,8 +459,9 @@ class HyParView(Links):
         """Insist on a neighbour of our own choice now and then.
 
         Otherwise this node could have hostile neighbours only: they hold all places, or nobody else has room for it.
+        A silent neighbour counts while its place is reserved, because it may only be busy.
         """
-        chose = any(self._channels[peer].chosen for peer in self._active)
+        chose = any(self._channels[peer].chosen for peer in (*self._active, *self._reserved))
         if (not chose or self._now - self._chosen_at >= RENEW_PERIOD) and self._may_dial():
             # A peer that refused a request with low priority must accept this one.
             peer = self._passive.candidate(self._now, self._pending, desperate=True)

@@ -17,6 +17,7 @@ from barrel_p2p.overlay.hyparview.events import (
     Message,
     Neighbor,
     NeighborReply,
+    PathChanged,
     PeerDown,
     PeerUp,
     Release,
@@ -303,6 +304,18 @@ def test_a_neighbour_that_the_node_chose_keeps_its_place(node: Node) -> None:
         assert "x" in node.active and f"y{number}" in node.active
     node.fire("shuffle")
     assert node.connects == []
+
+
+def test_a_chosen_neighbour_that_may_only_be_busy_is_not_replaced(node: Node) -> None:
+    node.neighbor(*FIVE[:4])
+    node.join("x")
+    node.connected("x")
+    node.receive("a", ShuffleReply(names("y")))
+    node.tell(PathChanged(full("x"), answers=False, reserve_s=60))
+    node.fire("shuffle")
+    assert node.connects == []
+    node.fire("reserved")
+    assert node.connects == ["y"]
 
 
 def test_a_node_that_nobody_has_room_for_insists_on_a_second_neighbour(node: Node) -> None:
