@@ -118,6 +118,18 @@ def test_a_leader_keeps_each_of_its_elections_and_its_token(network: Network) ->
     assert [network.nodes[A].fence(name, network.now) for name in VOTERS] == [won.fence for *_, won in network.news]
 
 
+@pytest.mark.parametrize(("leases_ago", "gets_vote_back"), [(0.5, True), (1.5, False)])
+def test_a_leader_returns_only_the_votes_that_have_not_expired(
+    network: Network, leases_ago: float, gets_vote_back: bool
+) -> None:
+    network.stand(A)
+    network.voters[REPORT] = [A, B, C, D]
+    network.run(leases_ago * LEASE)
+    network.tell(A, Resigned(REPORT))
+    freed = {voter for _, _, voter, kind in network.sent if kind == "free"}
+    assert freed == ({B, C, D, E} if gets_vote_back else {B, C, D})
+
+
 def test_a_leader_outlasts_the_loss_of_some_renewals(network: Network) -> None:
     network.stand(A)
     network.cut = {A}
