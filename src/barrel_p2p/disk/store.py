@@ -273,6 +273,12 @@ class Store:
         found = self._database.execute("SELECT CAST(data AS BLOB) FROM notes WHERE name = ?", name)
         return found[0][0] if found else None
 
+    def note_names(self, prefix: str) -> list[str]:
+        """Return the names of the notes that begin with ``prefix``."""
+        rows = self._database.execute("SELECT CAST(name AS BLOB) FROM notes WHERE name >= ?", prefix)
+        names = [name.decode(errors="replace") for (name,) in rows]  # A damaged file may have any bytes.
+        return [name for name in names if name.startswith(prefix)]
+
     def _failed(self, attempt: str, error: SqlError) -> StoreError:
         return StoreError(f"could not {attempt} {self.path}: {error}", corrupt=_corrupt(error))
 

@@ -6,7 +6,7 @@ because other nodes have these writes.
 
 The version vector keeps removed values from coming back, see ``replication.version_vector``. It is
 true only if all rows are there. So it is written after the rows that it covers. It is thrown away if a row may be
-missing: after a power failure, if a row is damaged, or if a row could not be written.
+missing: after a power failure, if a row is damaged, or if a row could not be written. ``vector_notes`` has its layout.
 
 The id of a row is the ``key_bytes`` of its key. The first build of 0.1.0 made other ids under the same version, and
 its second build wrote its rows beside those. So a key may have two rows, and the removal of the key would
@@ -25,7 +25,8 @@ from typing import Any, Final
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.store import Notes, Rows, Step
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.errors import ConfigError, DecodeError, StoreError
+from barrel_p2p.errors import ConfigError, StoreError
+from barrel_p2p.maps.vector_notes import VECTOR_NOTE, VectorNotes
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.map_state import MapState
 from barrel_p2p.replication.wire import delta_term
@@ -36,7 +37,6 @@ from barrel_p2p.term.keys import key_bytes, term_key
 log = logging.getLogger("barrel_p2p.maps")
 
 MAP_FORMAT: Final = Format("maps", version=1)
-VECTOR_NOTE: Final = "testimony"
 ROWS_AT_ONCE: Final = 100  # that are read in one step; takes one to three milliseconds
 TICK_S: Final = 30.0  # between two writes of the version vector, and two attempts at rows that the disk refused
 
@@ -55,6 +55,7 @@ class MapFile:
         self._state = state
         self._codec = context.codec
         self._store = context.disk.open(name, kind)
+        self._vector = VectorNotes(context, state, self._store)
         self._unwritten: dict[bytes, Any] = {}  # keys by row, of what the disk refused
         self._batch: dict[bytes, Any] | None = None  # likewise, of what ``batch`` will write
         self._timer: Timer | None = None
@@ -72,7 +73,6 @@ class MapFile:
     def _load(self) -> Iterator[None]:
         store, now = self._store, self._context.wall_ms()
         trustworthy = store.trustworthy
-        vector = store.note(VECTOR_NOTE)
         undecodable = 0
         misplaced: dict[bytes, Hashable] = {}  # the ``term_key`` of each row that has another id than ``_row`` gives
 
@@ -89,11 +89,12 @@ class MapFile:
                     misplaced[row] = index
                 yield delta
 
-        refused, rest = 0, deltas()
+        refused, rest, vector = 0, deltas(), None
         try:
             for first in rest:
                 refused += sum(self._state.restore(chain([first], islice(rest, ROWS_AT_ONCE)), None, now).values())
                 yield
+            vector = self._vector.read()
         except StoreError as error:
             self._begin_anew(error)
             misplaced.clear()
@@ -104,10 +105,7 @@ class MapFile:
         if not trustworthy:
             log.warning("%s: the last writes may be missing, the map gets them back from other nodes", store.path)
         elif vector is not None and not lost:
-            try:
-                self._state.restore((), self._codec.decode(vector), now)
-            except DecodeError as error:
-                log.error("%s: what the map has seen is damaged: %s", store.path, error)
+            self._state.restore((), vector, now)
         if misplaced:
             yield from self._migrate(misplaced)
         self._tick()
@@ -124,7 +122,7 @@ class MapFile:
     def _moves(self, misplaced: Mapping[bytes, Hashable]) -> Iterator[Step]:
         """Replace rows by the entries of their keys, which have been merged from all rows."""
         # No write would ever replace a damaged row with an old id. The new vector doesn't cover what it held.
-        yield Step(delete=self._store.damaged, notes=[(VECTOR_NOTE, self._vector())])
+        yield Step(delete=self._store.damaged, notes=self._vector.whole())
         find = self._state.map.find
         # All deletions come first, so that none hits a row that has just moved.
         for rows in batched(misplaced, ROWS_AT_ONCE):
@@ -135,6 +133,7 @@ class MapFile:
     def _begin_anew(self, error: StoreError) -> None:
         """Set the damaged file aside and write what is in memory to a new one."""
         self._store = self._store.begin_anew(error)
+        self._vector = VectorNotes(self._context, self._state, self._store)
         self._unwritten.clear()
         self._store.write([self._row(entry) for entry in self._state.map.entries()])
 
@@ -208,13 +207,24 @@ class MapFile:
         entries = {row: self._state.map.entry(key) for row, key in keys.items()}
         rows = [self._row(entry) for entry in entries.values() if entry is not None]
         gone = [row for row, entry in entries.items() if entry is None]
-        self._write(rows, delete=gone, notes=[(VECTOR_NOTE, self._vector())] if gone else ())
+        if gone:
+            self._write_with_vector(rows, delete=gone)
+        else:
+            self._write(rows)
+
+    def _write_with_vector(self, rows: Rows, *, delete: Collection[bytes] = ()) -> None:
+        if self._unwritten:
+            self._write(rows, delete=delete, notes=[(VECTOR_NOTE, None)])
+            return
+        vector = self._vector  # If the write replaces the file, the new one still needs all archived rows.
+        self._write(rows, delete=delete, notes=vector.changes())
+        vector.written()
 
     def _tick(self) -> None:
         self._timer = self._context.call_at(self._context.now() + TICK_S, self._tick)
         self._catch_up()
 
-    def _catch_up(self) -> None:
+    def _catch_up(self, *, is_closing: bool = False) -> None:
         """Write what could not be written before, and the version vector."""
         if self._unwritten:
             try:
@@ -225,12 +235,12 @@ class MapFile:
             log.info("%s: %d entries that had to wait are written", self._store.path, len(self._unwritten))
             self._unwritten.clear()
         try:
-            self._write((), notes=[(VECTOR_NOTE, self._vector())])
+            if is_closing:
+                self._write((), notes=self._vector.whole())
+            else:
+                self._write_with_vector(())
         except StoreError as error:
             log.debug("what the map has seen could not be written: %s", error)
-
-    def _vector(self) -> bytes | None:
-        return None if self._unwritten else self._codec.encode(self._state.testimony(self._context.wall_ms()))
 
     def _row(self, entry: Entry) -> tuple[bytes, bytes]:
         return key_bytes(entry.index), self._codec.encode(delta_term([entry]))
@@ -240,7 +250,7 @@ class MapFile:
         if self._timer is not None:
             self._timer.cancel()
         if self._timer is not None or not self._store.trustworthy:  # else it is half read, and the file knows more
-            self._catch_up()
+            self._catch_up(is_closing=True)
         if self._unwritten:
             log.error("%s: %d entries could not be written", self._store.path, len(self._unwritten))
         try:

@@ -99,6 +99,7 @@ class ReplicaDriver(PeerDriver):
                 self._batches.flush(peer)
 
     def stop(self) -> None:
+        self.tell(events.Closing())
         super().stop()
         self.filled.set()
         for ticket in self._tickets:

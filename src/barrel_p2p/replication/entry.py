@@ -11,6 +11,8 @@ the last criterion decides, whereas the Erlang library takes the value that arri
 
 An entry keeps the greatest dot of each node, which is enough to find the same winner. The winner's dot is in the entry
 itself, and most entries have no other. The other dots only tell who else wrote the key since it was last removed.
+Writers get new names at each deploy, so an entry forgets the dots that are over a day older than the winner. It always
+keeps the latest of them, because ``prune_on_peer_down`` spares a key that a second node has written.
 """
 
 from __future__ import annotations
@@ -21,6 +23,7 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from barrel_p2p.replication.hlc import DAY
 from barrel_p2p.term.keys import canonical, is_same, term_key
 from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom
@@ -62,7 +65,7 @@ class Entry(Struct, eq=False, gc=False):
         return self.node is not None
 
     def dots(self) -> dict[Atom, int]:
-        """The greatest stamp of each node that wrote the key since it was last removed."""
+        """The greatest stamp of the winner, and of each other writer that the entry remembers."""
         if self.node is None:
             return {}
         return {self.node: self.stamp, **self.more} if self.more else {self.node: self.stamp}
@@ -118,7 +121,7 @@ def join(mine: Entry, other: Entry) -> Entry:
             dots[node] = stamp
     assert winner.node is not None
     del dots[winner.node]
-    more = keep_greatest(dots, MAX_NODES - 1) or None
+    more = keep_recent(dots, winner.stamp) or None
     if winner is mine and more == mine.more:
         return mine
     return replace(winner, key=mine.key, index=mine.index, more=more)
@@ -131,12 +134,13 @@ def put_over(mine: Entry | None, key: Any, value: Any, node: Atom, stamp: int) -
     return join(mine, Entry(mine.key, mine.index, value, node, stamp))
 
 
-def keep_greatest(dots: dict[Atom, int], limit: int) -> dict[Atom, int]:
-    """Keep the dots with the greatest stamps."""
-    if len(dots) <= limit:
-        return dots
-    ranked = sorted(dots.items(), key=lambda dot: (dot[1], dot[0]), reverse=True)
-    return dict(ranked[:limit])
+def keep_recent(others: dict[Atom, int], winner: int) -> dict[Atom, int]:
+    """Return the dots that an entry keeps beside that of the winner, whose stamp is ``winner``."""
+    oldest = winner - DAY
+    if len(others) <= 1 or (len(others) < MAX_NODES and min(others.values()) >= oldest):
+        return others
+    latest, *earlier = sorted(others.items(), key=lambda dot: (dot[1], dot[0]), reverse=True)[: MAX_NODES - 1]
+    return dict([latest, *(dot for dot in earlier if dot[1] >= oldest)])
 
 
 def _greater(one: Any, other: Any) -> bool:

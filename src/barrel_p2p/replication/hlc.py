@@ -24,6 +24,8 @@ from barrel_p2p.term.types import Atom
 
 CARRY_LOGICAL: Final = 2**20  # our own counter stays below; no node writes a thousandth of that in a millisecond
 MAX_AHEAD_MS: Final = 60_000  # right clocks differ by seconds, wrong ones by hours
+HOUR: Final = 3_600_000 << 32  # as a difference of stamps
+DAY: Final = 24 * HOUR
 
 TIMESTAMP: Final = Atom("timestamp")
 

@@ -26,10 +26,8 @@ They begin as a node's claim about its own writes, and that claim could be false
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
 from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping
-from functools import cache
 from itertools import chain
 from math import ceil
 from typing import Any, Final
@@ -39,9 +37,11 @@ from msgspec.structs import replace
 
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import BUCKETS, Entry, bucket_shift, put_over, size_of, tombstone
-from barrel_p2p.replication.hlc import MAX_AHEAD_MS, Clock, from_term, pack, successor, to_term
+from barrel_p2p.replication.hlc import MAX_AHEAD_MS, Clock, pack, successor
 from barrel_p2p.replication.ormap import MAX_BYTES, ORMap
-from barrel_p2p.replication.version_vector import MAX_WRITERS, NOTHING, Span, VersionVector
+from barrel_p2p.replication.past_writers import PastWriters
+from barrel_p2p.replication.vector_wire import read_past, read_vector, write_vector
+from barrel_p2p.replication.version_vector import NOTHING, Row, VersionVector
 from barrel_p2p.replication.wire import (
     AROUND_KEY,
     AROUND_VALUE,
@@ -179,7 +179,7 @@ class MapState:
         self._rewrites = 0
         self._max_tombstones = max_tombstones or max_entries
         self._has_put = False
-        self._client_values_at: dict[Atom, int] = {}  # of the clients in the vector: when the map last had their values
+        self._past_writers = PastWriters(node, self.map, self.seen, pack(tombstone_ttl_ms))
         self.seen.advance(node, self._since, self._since)
 
     # --- writes -------------------------------------------------------------------------------------------------------
@@ -373,7 +373,7 @@ class MapState:
             self.clock.restore(own)
             self._latest = max(self._latest, own)
             refused.update(read.refused)
-        for node, span, heard in _read_vector(vector, wall_ms + self._rules.max_ahead_ms):
+        for node, span, heard in read_vector(vector, wall_ms + self._rules.max_ahead_ms):
             if node == self.node and span != NOTHING:
                 self._since = min(self._since, span[0])
                 self._floor = max(self._floor, span[1])
@@ -383,8 +383,7 @@ class MapState:
                 self.seen.forget(node)
             self.seen.advance(node, *span)
             self.seen.meet(node, heard)
-            if has_ephemeral_name(node):
-                self._client_values_at[node] = pack(wall_ms)  # the file doesn't tell when the last one was removed
+            self._past_writers.had_values(node, pack(wall_ms))  # The file doesn't tell when the last one was removed.
         self._claim(max(self.clock.last, self._floor))
         return refused
 
@@ -397,26 +396,21 @@ class MapState:
         self._advance(wall_ms)
         hard = self._hard_horizon(wall_ms)
         if self._writer is None:
-            self._forget_clients(pack(wall_ms), hard)
+            self.archive_past(wall_ms)
+            self._past_writers.forget_clients(hard)
         else:
+            self.map.take_changed_writers()
             self._forget_owners(hard)
         if not self.map.tombstones:
             return Applied()
         return Applied(forgotten=[entry.key for entry in self._collect(self._horizon(wall_ms), hard)])
 
     def _collect(self, before: int, hard: int) -> list[Entry]:
-        everyone = self.seen.stable(hard)
-        writer = self._writer
+        def stable(owner: Atom | None) -> int:
+            return before if owner is None else self.seen.until(owner, hard)
 
-        @cache
-        def stable_for(node: Atom) -> int:
-            return before if has_ephemeral_name(node) else self.seen.until(node, hard)
-
-        def stable(entry: Entry) -> int:
-            return everyone if writer is None else stable_for(writer(entry.key))
-
-        if writer is None:
-            before = min(before, everyone)  # saves a call for each tombstone that has to wait
+        if self._writer is None:
+            before = min(before, self.seen.stable(hard))
         overflow = self._overflow_horizon()
         collected = self.map.collect(before, stable, max(hard, overflow))
         latest = max((entry.stamp for entry in collected), default=0)
@@ -448,22 +442,6 @@ class MapState:
 
     def _is_past(self, node: Atom, heard: int, hard: int) -> bool:
         return heard < hard and not self.map.has_values_of(node)
-
-    def _forget_clients(self, now: int, hard: int) -> None:
-        """The span of a client keeps its removed values away. It is kept up to the hard horizon, and for as long
-        as a member is away that left while the map had these values."""
-        away = sorted(heard for node, _, heard in self.seen.items() if heard < hard and not has_ephemeral_name(node))
-        margin = pack(self._ttl)
-        for node, span, heard in list(self.seen.items()):
-            if node == self.node or not has_ephemeral_name(node):
-                continue
-            if self.map.has_values_of(node):
-                self._client_values_at[node] = now
-            elif (last := max(heard, self._client_values_at.get(node, 0))) < hard:
-                first = span[0] or heard
-                if bisect_left(away, first - margin) == bisect_right(away, last + margin):
-                    self.seen.discard(node)
-        self._client_values_at = {node: at for node, at in self._client_values_at.items() if node in self.seen}
 
     # --- comparing ----------------------------------------------------------------------------------------------------
 
@@ -533,29 +511,54 @@ class MapState:
         return self._has_put or self._delays_all_tombstones(self.node)
 
     def testimony(self, wall_ms: int) -> Any:
-        """``#{Node => {Heard, From, To}}``, three timestamps. ``{Heard}`` is a writer whose writes were not seen."""
+        """The whole version vector, see ``vector_wire``."""
         self._advance(wall_ms)
-        return {
-            node: (to_term(heard),) if span == NOTHING else (to_term(heard), to_term(span[0]), to_term(span[1]))
-            for node, span, heard in self.seen.items()
-            if node != self.node or self._has_own_row
-        }
+        return self._vector_of(self.seen.items())
+
+    def recent_testimony(self, wall_ms: int, peer: Atom | None = None) -> dict[Atom, Any]:
+        """The vector without its archived rows. A ``peer`` gets its own row in any case, for ``heed``."""
+        self._advance(wall_ms)
+        self.archive_past(wall_ms)
+        own_row = [peer] if peer is not None and peer in self.seen else []
+        return self._vector_of(self.seen.rows([*self.seen.recent, *own_row]))
+
+    def _vector_of(self, rows: Iterable[Row]) -> dict[Atom, Any]:
+        vector = write_vector(rows)
+        if not self._has_own_row:
+            vector.pop(self.node, None)
+        return vector
+
+    @property
+    def keeps_past(self) -> bool:
+        """Whether the vector keeps past members. If each key has one writer, a row ends with that writer's entries."""
+        return self._writer is None
+
+    def archive_past(self, wall_ms: int) -> None:
+        """Bring the archives of the vector up to date. Only for a map that ``keeps_past``."""
+        self._past_writers.archive(pack(wall_ms), self._hard_horizon(wall_ms))
 
     def heed(self, vector: Any, wall_ms: int) -> Applied:
         told = 0
-        for node, span, heard in _read_vector(vector, wall_ms + self._rules.max_ahead_ms):
+        for node, span, heard in read_vector(vector, wall_ms + self._rules.max_ahead_ms):
             if node == self.node:
                 told = span[1]
             elif self._writer is not None and node in self.seen:
-                self.seen.meet(
-                    node, heard
-                )  # The entries of a dead node end by this time, and busy copies always differ.
+                # The entries of a dead node end by this time, and busy copies always differ.
+                self.seen.meet(node, heard)
         return self._stamp_above(told, wall_ms) if told > self._claimed else Applied()
 
     def believe(self, vector: Any, wall_ms: int) -> None:
+        self._merge_rows(read_vector(vector, wall_ms + self._rules.max_ahead_ms), wall_ms)
+
+    def believe_past(self, rows: Any, wall_ms: int) -> None:
+        """Take over the past rows that an equal copy had. The term may be anything."""
+        self._merge_rows(read_past(rows, wall_ms + self._rules.max_ahead_ms), wall_ms)
+        self.archive_past(wall_ms)
+
+    def _merge_rows(self, rows: Iterable[Row], wall_ms: int) -> None:
         hard = self._hard_horizon(wall_ms)
         is_owned = self._writer is not None
-        for node, span, heard in _read_vector(vector, wall_ms + self._rules.max_ahead_ms):
+        for node, span, heard in rows:
             if node == self.node:  # see ``heed``
                 continue
             if is_owned and has_ephemeral_name(node):
@@ -585,16 +588,3 @@ def _validate(validator: Callable[[Any], bool], value: Any) -> None:
         raise ValueError(f"the map's validator failed on the value: {error!r:.200}") from error
     if not is_valid:
         raise ValueError("the map's validator refuses the value")
-
-
-def _read_vector(vector: Any, latest_ms: int) -> Iterator[tuple[Atom, Span, int]]:
-    """The writers of a version vector. Those with an error are left out."""
-    if not isinstance(vector, Mapping) or len(vector) > MAX_WRITERS:
-        return
-    for node, terms in vector.items():
-        if node.__class__ is not Atom or terms.__class__ is not tuple or len(terms) not in (1, 3):
-            continue
-        stamps = [from_term(term) for term in terms]
-        if all(stamp is not None and stamp >> 32 <= latest_ms for stamp in stamps):
-            heard, *span = stamps
-            yield node, (span[0], span[1]) if span else NOTHING, heard  # type: ignore[misc]  # none is None

@@ -3,7 +3,7 @@
 The Erlang library has the same map (``ormap``), and each merge has the same result. ``entry`` explains the rule. This
 class holds the whole state of one replica: live entries, tombstones, and for each bucket of keys the xor of the digests
 of its live entries. With these sums two replicas find out where they differ without sending everything. Every operation
-costs what it touches. Only ``collect``, which looks at all old tombstones, costs more.
+costs what it touches.
 
 Tombstones are not part of the sums. So two replicas that show their users the same map are equal, even if only one of
 them has collected a tombstone already. If a replica still has the key of a tombstone that it lacks, the sums differ and
@@ -24,14 +24,14 @@ from msgspec import Struct, field
 from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE
 from barrel_p2p.replication.entry import BUCKET_SHIFT, BUCKETS, Entry, join, put_over, size_of, tombstone
 from barrel_p2p.replication.hlc import successor
+from barrel_p2p.replication.tombstones import TombstoneQueue
 from barrel_p2p.replication.version_vector import VersionVector
 from barrel_p2p.replication.wire import ENTRIES
-from barrel_p2p.support.tables import add_count, remove_inner
 from barrel_p2p.term.keys import term_key
+from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom
 
 MAX_BYTES: Final = 1 << 30
-SECOND_SHIFT: Final = 32 + 10  # turns a stamp into units of 1024 ms
 SAMPLE: Final = 2000  # tombstones that are sorted to find the oldest ones
 
 
@@ -89,10 +89,12 @@ class ORMap:
         self._share = share
         self._writer = writer
         self._bytes = self._dead_bytes = 0
-        self._bytes_of: dict[Atom, int] = {}  # of the live entries that each node wrote last
+        self._bytes_of: dict[Atom, int] = {}  # of the live entries that each node wrote last, until it has none
+        self._changed_writers: dict[Atom, None] = {}  # until ``take_changed_writers``, which each tidy calls
         self._live: dict[Hashable, Entry] = {}
         self._dead: dict[Hashable, Entry] = {}
-        self._dead_in: defaultdict[int, dict[Hashable, Entry]] = defaultdict(dict)  # by the second of their stamps
+        # The tombstones again, by ``_awaited_writer``. A collection deletes the queues that are empty.
+        self._queues: defaultdict[Atom | None, TombstoneQueue] = defaultdict(TombstoneQueue)
         self._buckets: defaultdict[int, dict[Hashable, Entry]] = defaultdict(dict)  # with tombstones
         self._sums = [0] * BUCKETS
         self.root = 0  # the digest of all live entries: 64 bits
@@ -124,6 +126,12 @@ class ORMap:
     def writers(self) -> list[Atom]:
         """The last writers of the live entries."""
         return list(self._bytes_of)
+
+    def take_changed_writers(self) -> list[Atom]:
+        """Return the writers that have gained their first live entry or lost their last one, since the last call."""
+        writers = list(self._changed_writers)
+        self._changed_writers.clear()
+        return writers
 
     def stamp_of(self, key: Any) -> int:
         """The stamp that a write of the key must exceed."""
@@ -220,18 +228,21 @@ class ORMap:
             merged.changes.append(self._store(mine, joined))
         return merged
 
-    def collect(self, before: int, stable: Callable[[Entry], int], hard: int) -> list[Entry]:
+    def collect(self, before: int, stable: Callable[[Atom | None], int], hard: int) -> list[Entry]:
         """Forget up to ``FORGOTTEN_AT_ONCE`` old tombstones, and return them.
 
         Args:
             before: The horizon. Tombstones with smaller stamps are forgotten if they are stable.
-            stable: Returns the stamp below which a tombstone is stable, see ``VersionVector.stable``.
+            stable: Returns the stamp below which tombstones are stable, see ``VersionVector.stable``. It gets the
+                member that owns their keys, or None if no member does.
             hard: The hard horizon. Tombstones with smaller stamps are forgotten in any case.
         """
-        last = max(before, hard) >> SECOND_SHIFT
-        candidates = chain.from_iterable(dead.values() for second, dead in self._dead_in.items() if second <= last)
-        due = (e for e in candidates if e.stamp < hard or (e.stamp < before and e.stamp < stable(e)))
-        old = list(islice(due, FORGOTTEN_AT_ONCE))
+        old: list[Entry] = []
+        for writer, queue in list(self._queues.items()):
+            horizon = max(min(before, stable(writer)), hard)
+            old += queue.take_below(horizon, FORGOTTEN_AT_ONCE - len(old))
+            if not queue:
+                del self._queues[writer]
         for entry in old:
             self._forget_tombstone(entry)
             del self._buckets[entry.digest >> BUCKET_SHIFT][entry.index]
@@ -261,6 +272,7 @@ class ORMap:
         bucket = new.digest >> BUCKET_SHIFT
         self._buckets[bucket][index] = new
         if old is not None and old.node is None:
+            self._queues[self._awaited_writer(old)].remove(old)
             self._forget_tombstone(old)
         elif old is not None:
             self._subtract_live(old)
@@ -270,27 +282,41 @@ class ORMap:
         else:
             self._live[index] = new
             self._bytes += new.size
-            self._bytes_of[node] = self._bytes_of.get(node, 0) + new.size
+            if node in self._bytes_of:
+                self._bytes_of[node] += new.size
+            else:
+                self._bytes_of[node] = new.size
+                self._changed_writers[node] = None
             self._sums[bucket] ^= new.digest
             self.root ^= new.digest
         return Change(old, new)
 
     def _keep_tombstone(self, entry: Entry) -> None:
-        self._dead[entry.index] = self._dead_in[entry.stamp >> SECOND_SHIFT][entry.index] = entry
+        self._dead[entry.index] = entry
+        self._queues[self._awaited_writer(entry)].add(entry)
         self._bytes += entry.size
         self._dead_bytes += entry.size
 
     def _forget_tombstone(self, entry: Entry) -> None:
         del self._dead[entry.index]
-        remove_inner(self._dead_in, entry.stamp >> SECOND_SHIFT, entry.index)
         self._bytes -= entry.size
         self._dead_bytes -= entry.size
+
+    def _awaited_writer(self, entry: Entry) -> Atom | None:
+        """The member that owns the key of a tombstone. Nobody waits for a client, so all clients share one queue."""
+        if self._writer is None:
+            return None
+        writer = self._writer(entry.key)
+        return writer if writer in self._queues or not has_ephemeral_name(writer) else None
 
     def _subtract_live(self, entry: Entry) -> None:
         """Take a live entry out of the counts and the digests."""
         assert entry.node is not None
         self._bytes -= entry.size
-        add_count(self._bytes_of, entry.node, -entry.size)
+        left = self._bytes_of[entry.node] = self._bytes_of[entry.node] - entry.size
+        if not left:
+            del self._bytes_of[entry.node]
+            self._changed_writers[entry.node] = None
         self._sums[entry.digest >> BUCKET_SHIFT] ^= entry.digest
         self.root ^= entry.digest
 

@@ -23,7 +23,8 @@ Python nodes also compare digests. An Erlang node would ignore these messages. T
 Equal replicas exchange about 100 bytes. Others exchange what they lack, and 8 bytes for each bucket (at most 1024) and
 for each entry of a bucket that differs. An empty replica is sent the whole state at once. ``Vector`` is the version
 vector of a replica (``replication.version_vector``). It grows with the number of nodes, so it is sent only every
-``VECTOR_PERIOD_S``. The other side merges it if the copies are equal.
+``VECTOR_PERIOD_S``. The other side merges it if the copies are equal. The rows of past members travel only to a node
+that lacks them (``past_exchange``).
 
 A new replica of a map first pulls the state from one neighbour (``pulls``). Tombstones travel only between replicas
 that need them (``MapState.shares_tombstones``), and in answer to a removed value.
@@ -70,12 +71,14 @@ from barrel_p2p.replication.digests import (
     write_numbers,
 )
 from barrel_p2p.replication.map_state import Commit, MapState
+from barrel_p2p.replication.past_exchange import PastExchange
 from barrel_p2p.replication.pulls import Pulls
 from barrel_p2p.replication.replica_events import (
     Action,
     Broadcast,
     BroadcastReceived,
     CaughtUp,
+    Closing,
     CompareAsked,
     CopiesMerged,
     CopyAsked,
@@ -104,6 +107,7 @@ from barrel_p2p.replication.replica_events import (
 )
 from barrel_p2p.replication.send_queues import MAX_QUEUED, Message, SendQueues
 from barrel_p2p.replication.values_only import ValuesOnly
+from barrel_p2p.replication.vector_wire import ABRIDGED, read_day_sums, split_abridged
 from barrel_p2p.replication.wire import DELTA
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
@@ -158,6 +162,7 @@ class Replica(TableMachine[Event, Action]):
         anti_entropy_s: Seconds between two rounds, give or take a quarter. 0 turns them off.
         tells_erlang: Whether Erlang nodes never ask for this state, so that they have to be told what they missed.
         has_holders: Whether only some nodes may have this replica. It then never calls its copy complete.
+        asks_for_past: Whether a peer asks for the past rows that it lacks. Any other peer gets the whole vector.
 
     Attributes:
         partners: Each with the root at which its copy was last equal to ours.
@@ -175,6 +180,7 @@ class Replica(TableMachine[Event, Action]):
         anti_entropy_s: float = ANTI_ENTROPY_S,
         tells_erlang: bool = False,
         has_holders: bool = False,
+        asks_for_past: Callable[[Atom], bool] = lambda peer: False,
     ) -> None:
         super().__init__()
         self._name = name
@@ -183,16 +189,18 @@ class Replica(TableMachine[Event, Action]):
         self._period = anti_entropy_s
         self._tells_erlang = tells_erlang
         self._wall_ms = 0
-        self._peers: dict[Atom, _Peer] = {}
-        self._rounds: dict[Atom, _Round] = {}
+        self._peers: dict[Atom, _Peer] = {}  # until ``PeerDown``
+        self._rounds: dict[Atom, _Round] = {}  # until the round ends, or ``PeerDown``
         self._queues = SendQueues(self._refuse)
         ours = state.comparable()
         self._map = ours if isinstance(ours, MapState) else None
         self._values = None if self._map is None else ValuesOnly(self._map)
         self._pulls = Pulls(self._map, rng, lambda action: self._out.append(action))
+        self._past = PastExchange(self._map, self._answer) if self._map is not None and self._map.keeps_past else None
+        self._asks_for_past = asks_for_past
         self._has_holders = has_holders
         self.partners: dict[Atom, bytes | None] = {}
-        self._merged: dict[Atom, None] = {}  # the holders whose copies this one has merged
+        self._merged: dict[Atom, None] = {}  # the holders whose copies this one has merged, until ``HolderChanged``
         self.unconfirmed: int | None = None
         self.may_know_more = False
         self._spread_at, self._spread_delay = -inf, 0.0
@@ -309,6 +317,8 @@ class Replica(TableMachine[Event, Action]):
             self._request_sync(node)
         if applied.dropped:
             self._rounds.clear()  # our copy is no longer equal to one that was found equal
+            if self._past is not None:
+                self._past.forget_offers()
         if applied.changes:
             self._out.append(Notify(applied.changes))
         for operation in applied.later:
@@ -334,6 +344,8 @@ class Replica(TableMachine[Event, Action]):
     def _on_timer_fired(self, event: TimerFired) -> None:
         if event.timer == TIDY:
             self._pulls.expire(self._now)
+            if self._past is not None:
+                self._past.ask(self._now)
             applied = self._state.tidy(self._wall_ms)
             self._follow_up(applied)
             done = len(applied.forgotten) < FORGOTTEN_AT_ONCE
@@ -400,6 +412,8 @@ class Replica(TableMachine[Event, Action]):
         self._rounds.pop(peer, None)
         self._peers[peer] = _Peer(event.python, self._peers[peer].since if peer in self._peers else self._now)
         self._meet(peer)
+        if self._past is not None:
+            self._past.peer_up(peer)
         if event.answers_pulls and self._pulls.wants_copy_of(peer):
             self._pulls.add(peer, None, self._now)
         if not self._compare(peer):
@@ -411,6 +425,12 @@ class Replica(TableMachine[Event, Action]):
         self._rounds.pop(event.peer, None)
         self._queues.drop(event.peer)
         self._pulls.lost(event.peer, self._now)
+        if self._past is not None:
+            self._past.peer_down(event.peer, self._now)
+
+    def _on_closing(self, event: Closing) -> None:
+        if self._past is not None:
+            self._past.close()
 
     # --- pulls --------------------------------------------------------------------------------------------------------
 
@@ -534,7 +554,7 @@ class Replica(TableMachine[Event, Action]):
 
     def _digest(self, peer: Atom, ours: Comparable, number: Any, root: Any, vector: Any) -> None:
         if vector is not None:
-            self._follow_up(ours.heed(vector, self._wall_ms))
+            self._heed(ours, vector)
         mine = self._rounds.get(peer)
         if mine is not None and mine.fresh and self._now - mine.began < ROUND_S and self._name < peer:
             # Both began at once, and one round is enough for both: ours goes on. Or the peer opened its replica after
@@ -550,8 +570,9 @@ class Replica(TableMachine[Event, Action]):
             self._answer(peer, "agreed", number, None)
         else:
             self._found_equal(peer, root, ours)
-            self._answer(peer, "agreed", number, self._vector_for(peer, ours))
+            # The merge comes first. It may change the checksum of our past rows, and it asks for those of the peer.
             self._merge_vector(peer, ours, vector)
+            self._answer(peer, "agreed", number, self._vector_for(peer, ours))
 
     def _found_equal(self, peer: Atom, root: bytes, ours: Comparable) -> None:
         if peer in self.partners:
@@ -563,16 +584,11 @@ class Replica(TableMachine[Event, Action]):
         self._has_compared = True
         self._pulls.incomplete_from = None
 
-    def _merge_vector(self, peer: Atom, ours: Comparable, vector: Any) -> None:
-        ours.believe(vector, self._wall_ms)
-        if peer in self._peers:
-            self._peers[peer].vector_merged = self._now
-
     def _agreed(self, peer: Atom, ours: Comparable, number: Any, vector: Any) -> None:
         if self._round(peer, number) is not None:
             self._found_equal(peer, self._rounds.pop(peer).root, ours)
             if vector is not None:
-                self._follow_up(ours.heed(vector, self._wall_ms))
+                self._heed(ours, vector)
                 self._merge_vector(peer, ours, vector)
 
     def _buckets(self, peer: Atom, ours: Comparable, number: Any, data: Any) -> None:
@@ -692,17 +708,57 @@ class Replica(TableMachine[Event, Action]):
         vector = self._vector_for(peer, ours) if with_vector else None
         yield (Atom("digest"), self._name, mine.number, ours.root(), vector)
 
-    def _vector_for(self, peer: Atom, ours: Comparable) -> Any:
-        """A client hears of other clients only if it stays. It may then be the only link between two members."""
-        vector, known = ours.testimony(self._wall_ms), self._peers.get(peer)
-        if self._map is None or not has_ephemeral_name(peer) or (known and self._now - known.since >= VECTOR_PERIOD_S):
-            return vector
-        return {node: row for node, row in vector.items() if node in (peer, self._name) or not has_ephemeral_name(node)}
-
     def _round(self, peer: Atom, number: Any) -> _Round | None:
         """The round that an answer belongs to."""
         mine = self._rounds.get(peer)
         return mine if mine is not None and mine.number == number else None
+
+    # --- version vectors ----------------------------------------------------------------------------------------------
+
+    def _vector_for(self, peer: Atom, ours: Comparable) -> Any:
+        if self._map is None:
+            return ours.testimony(self._wall_ms)
+        if self._past is None or not self._asks_for_past(peer):
+            return self._rows_for(peer, self._map.testimony(self._wall_ms))
+        recent = self._map.recent_testimony(self._wall_ms, peer)
+        return (ABRIDGED, self._past.checksum_for(peer), self._rows_for(peer, recent))
+
+    def _rows_for(self, peer: Atom, vector: dict[Atom, Any]) -> dict[Atom, Any]:
+        """A client hears of other clients only if it stays. It may then be the only link between two members."""
+        known = self._peers.get(peer)
+        if not has_ephemeral_name(peer) or (known and self._now - known.since >= VECTOR_PERIOD_S):
+            return vector
+        return {node: row for node, row in vector.items() if node in (peer, self._name) or not has_ephemeral_name(node)}
+
+    def _split(self, vector: Any) -> tuple[Any, int | None]:
+        """The vector of a program's own type may be any term."""
+        return (vector, None) if self._past is None else split_abridged(vector)
+
+    def _heed(self, ours: Comparable, vector: Any) -> None:
+        rows, _ = self._split(vector)
+        self._follow_up(ours.heed(rows, self._wall_ms))
+
+    def _merge_vector(self, peer: Atom, ours: Comparable, vector: Any) -> None:
+        rows, checksum = self._split(vector)
+        ours.believe(rows, self._wall_ms)
+        if peer in self._peers:
+            self._peers[peer].vector_merged = self._now
+        if self._past is not None and checksum is not None:
+            self._past.offered(peer, checksum, self._now, self._wall_ms)
+
+    def _past_wanted(self, peer: Atom, ours: Comparable, checksum: Any, data: Any) -> None:
+        theirs = read_day_sums(data)
+        if self._past is None or theirs is None or checksum.__class__ is not int:
+            self._refuse("bad_digest")
+        else:
+            self._past.answer(peer, checksum, theirs)
+
+    def _past_rows(self, peer: Atom, ours: Comparable, checksum: Any, rows: Any) -> None:
+        if self._past is None:
+            self._refuse("bad_digest")
+        elif self._past.answered(peer, checksum, rows, self._now, self._wall_ms) and peer in self._peers:
+            self._peers[peer].vector_merged = -inf
+            self._compare(peer)
 
     # --- sending ------------------------------------------------------------------------------------------------------
 
@@ -739,4 +795,6 @@ class Replica(TableMachine[Event, Action]):
         ("buckets", 4): _buckets,
         ("held", 5): _held,
         ("wanted", 4): _wanted,
+        ("past_wanted", 4): _past_wanted,
+        ("past", 4): _past_rows,
     }

@@ -150,9 +150,13 @@ class DeliveryAsked(Struct, frozen=True):
     since: int
 
 
+class Closing(Struct, frozen=True):
+    """This is the last event of the replica."""
+
+
 Event = (
     Started | WriteAsked | BroadcastReceived | DirectReceived | PeerUp | PeerDown | Drained | PullAsked | CopyAsked
-    | CaughtUp | PartnersChanged | DeliveryAsked | PushAsked | TimerFired
+    | CaughtUp | PartnersChanged | DeliveryAsked | PushAsked | Closing | TimerFired
     | PeerSilent | CompareAsked | DeltaLearned | CopiesMerged | HolderChanged | HandOverBegan | WriterReturned
 )  # fmt: skip
 

@@ -40,7 +40,7 @@ class Replication(PeerListener, NodeService):
         self._detours = Detours(context, self._came_by_detour, self._lose)
         overlay.listen(self._membership_changed)
         self._replicas: dict[Atom, ReplicaDriver] = {}
-        self._neighbours: dict[Atom, bool] = {}  # whether it is a Python node
+        self._neighbours: dict[Atom, bool] = {}  # whether it is a Python node, until it leaves the view
         self._has_left = False  # its lease lasts a while longer, so other nodes may still ask for copies
         self.clock = clock
         context.serve(COPIES, lambda channel, term: self._received(channel.name, term))
@@ -71,6 +71,7 @@ class Replication(PeerListener, NodeService):
             anti_entropy_s=anti_entropy_s,
             tells_erlang=tells_erlang,
             has_holders=has_holders,
+            asks_for_past=self._asks_for_past,
         )
         replica = ReplicaDriver(
             self._context,
@@ -89,6 +90,10 @@ class Replication(PeerListener, NodeService):
         for peer, python in self._neighbours.items():
             replica.tell(self._peer_up(peer, python))
         return replica
+
+    def _asks_for_past(self, peer: Atom) -> bool:
+        channel = self._context.channel(peer)
+        return channel is not None and channel.understands(Feature.PAST_ROWS)
 
     def close(self, name: Atom) -> None:
         """Stop replicating here. Other nodes go on."""

@@ -29,13 +29,19 @@ margins count too, because nothing else is left to keep a removed value away.
 Clients come and go all day, and most never write. ``MapState`` therefore lets a client into the vector only with its
 first value. It takes the client out again when its last value is gone and the hard horizon has passed.
 The tables whose entries end with their node treat members in the same way.
+
+A map keeps the rows of its past members, because a node may return with their values after any time. Such rows no
+longer change, so they are *archived* (``past_writers``). Only the *recent* rows are sent, written and scanned
+regularly. A row that changes is recent again.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Final
 
+from barrel_p2p.replication.archive import Archive
 from barrel_p2p.term.types import Atom
 
 MAX_WRITERS: Final = 4096  # well above the nodes of a cluster; then those that were silent longest are forgotten
@@ -43,15 +49,29 @@ FORGOTTEN: Final = MAX_WRITERS // 8  # at once: with a search for each, a messag
 
 Span = tuple[int, int]  # from and to, both included
 NOTHING: Final[Span] = (0, -1)
+Row = tuple[Atom, Span, int]  # a writer with its span, which may be ``NOTHING``, and its last sign of life
 
 
 class VersionVector:
-    """``margin`` is the difference of stamps by which two runs of a node may overlap."""
+    """``margin`` is the difference of stamps by which two runs of a node may overlap.
+
+    A row ends with ``discard``, or when ``MAX_WRITERS`` is reached. Until then its writer is in one of three places.
+
+    Attributes:
+        recent: The rows that aren't archived.
+        past: The archived rows that equal copies share.
+        unshared: The archived rows that only this node needs.
+        spans_forgotten: Counts the effects of ``forget``. Other nodes may still have those spans.
+    """
 
     def __init__(self, margin: int = 0) -> None:
         self._margin = margin
         self._spans: dict[Atom, Span] = {}
         self._heard: dict[Atom, int] = {}  # of the same writers: the latest stamp at which each was alive
+        self.recent: dict[Atom, None] = {}
+        self.past = Archive()
+        self.unshared = Archive()
+        self.spans_forgotten = 0
 
     def covers(self, node: Atom, stamp: int, hard: int = 0) -> bool:
         """Whether the write has reached the map. ``hard`` is the hard horizon."""
@@ -65,6 +85,8 @@ class VersionVector:
         if node not in self._spans:
             self.advance(node, *NOTHING)
         if stamp > self._heard[node]:
+            if node not in self.recent:
+                self.unarchive(node)
             self._heard[node] = stamp
 
     def advance(self, node: Atom, since: int, until: int) -> None:
@@ -73,27 +95,49 @@ class VersionVector:
         if mine is None:
             if len(self._spans) >= MAX_WRITERS:
                 for oldest in sorted(self._heard, key=lambda name: (self._heard[name], name))[:FORGOTTEN]:
-                    del self._spans[oldest], self._heard[oldest]
+                    self.discard(oldest)
+            self.recent[node] = None
         elif since + self._margin <= mine[1] and mine[0] + self._margin <= until:
             since, until = min(since, mine[0]), max(until, mine[1])
         elif until <= mine[1]:
             return
+        if node not in self.recent and (since, until) != mine:
+            self.unarchive(node)
         self._spans[node] = (since, until)
         self._heard[node] = max(until, self._heard.get(node, 0))
 
     def forget(self, node: Atom) -> None:
         """Let the writes of ``node`` in again, because entries were dropped without a tombstone."""
         if node in self._spans:
+            self.unarchive(node)
             self._spans[node] = NOTHING
+            self.spans_forgotten += 1
 
     def discard(self, node: Atom) -> None:
         """Forget a writer."""
         if node in self._spans:
-            del self._spans[node], self._heard[node]
+            self.unarchive(node)
+            del self._spans[node], self._heard[node], self.recent[node]
+
+    def archive(self, node: Atom, archive: Archive) -> None:
+        """Move a recent row to ``past`` or ``unshared``."""
+        del self.recent[node]
+        archive.add(node, self._spans[node], self._heard[node])
+
+    def unarchive(self, node: Atom) -> None:
+        """Make the row of a known writer recent. This comes before each change of the row."""
+        self.past.discard(node, self._heard[node])
+        self.unshared.discard(node, self._heard[node])
+        self.recent[node] = None
 
     def stable(self, hard: int) -> int:
         """The stamp up to which all writes since ``hard`` have been seen. Writers silent since ``hard`` don't count."""
-        return min((self.until(node, hard) for node, heard in self._heard.items() if heard >= hard), default=0)
+        return min((self.until(node, hard) for node in self.heard_since(hard)), default=0)
+
+    def heard_since(self, stamp: int) -> Iterator[Atom]:
+        """The writers that were alive at ``stamp`` or later. This looks at no archived row of an earlier day."""
+        candidates = chain(self.past.from_day_of(stamp), self.unshared.from_day_of(stamp), self.recent)
+        return (node for node in candidates if self._heard[node] >= stamp)
 
     def until(self, node: Atom, hard: int) -> int:
         """As ``stable``, for one writer, even a silent one."""
@@ -104,9 +148,17 @@ class VersionVector:
         """The latest stamp at which a known writer was alive."""
         return self._heard[node]
 
-    def items(self) -> Iterator[tuple[Atom, Span, int]]:
-        """Each writer with its span, which may be ``NOTHING``, and its last sign of life."""
-        return ((node, span, self._heard[node]) for node, span in self._spans.items())
+    def span(self, node: Atom) -> Span:
+        """The span of a known writer."""
+        return self._spans[node]
+
+    def rows(self, nodes: Iterable[Atom]) -> Iterator[Row]:
+        """The rows of known writers."""
+        return ((node, self._spans[node], self._heard[node]) for node in nodes)
+
+    def items(self) -> Iterator[Row]:
+        """All rows."""
+        return self.rows(self._spans)
 
     def __contains__(self, node: object) -> bool:
         return node in self._spans

@@ -21,14 +21,7 @@ from msgspec import Struct, field
 
 from barrel_p2p._native import EntryCodec
 from barrel_p2p.overlay.plumtree.wire import AROUND_PAYLOAD
-from barrel_p2p.replication.entry import (
-    BUCKET_SHIFT,
-    MAX_NODES,
-    OVERHEAD_BYTES,
-    Entry,
-    keep_greatest,
-    size_of,
-)
+from barrel_p2p.replication.entry import BUCKET_SHIFT, OVERHEAD_BYTES, Entry, keep_recent, size_of
 from barrel_p2p.replication.hlc import pack, to_term
 from barrel_p2p.support.slices import batched
 from barrel_p2p.term.keys import term_key, term_map
@@ -98,7 +91,7 @@ def read_entries(term: Any, rules: Rules, wall_ms: int) -> Read:
     future = pack(wall_ms + rules.max_ahead_ms + 1)
     for entry in entries:
         if entry.more:
-            entry.more = keep_greatest(entry.more, MAX_NODES - 1)
+            entry.more = keep_recent(entry.more, entry.stamp)
         reason = _refusal(entry, rules, future)
         if reason is None:
             read.entries.append(entry)

@@ -24,7 +24,7 @@ from barrel_p2p.overlay.hyparview.links import MAX_INSISTENT
 from barrel_p2p.overlay.hyparview.passive import MAX_BURIED
 from barrel_p2p.registry import search
 from barrel_p2p.registry.service import REGISTRY
-from barrel_p2p.replication import send_queues, version_vector
+from barrel_p2p.replication import past_exchange, send_queues, version_vector
 from barrel_p2p.replication.entry import BUCKETS
 from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom
@@ -51,7 +51,18 @@ MAX_BYTES: Final = 16 << 20  # of all services on one node
 SHARES: Final = 16  # each node may take a sixteenth of that
 SHARE: Final = "bytes of one node's services on another one"
 KEYS: Final = tuple(range(16))  # of the shared map, which users write
-_OF_ENTRIES: Final = (".map._live", ".map._dead", ".map._dead_in", ".map._dead_in[]")  # at most one row for each entry
+_OF_ENTRIES: Final = (
+    ".map._live",
+    ".map._dead",
+    ".map._queues",
+    "._by_second",
+    "._by_second[]",
+)  # up to a row each
+_OF_WRITERS: Final = (
+    *(f".seen.{table}" for table in ("_spans", "_heard", "recent")),
+    *(f".{kind}.{table}" for kind in ("past", "unshared") for table in ("_digests", "_digests[]", "_days", "sums")),
+    *(f"._past_writers.{table}" for table in ("_expiring", "_retained")),
+)
 
 
 def tighten(state: Callable[[Atom], Any], scenario: Scenario) -> None:
@@ -111,11 +122,12 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         ".due[]": MAX_ENTRIES,
         "._queues._peers": send_queues.MAX_QUEUES,
         "._queues._peers[].queue": send_queues.MAX_QUEUED,
-        ".seen._spans": version_vector.MAX_WRITERS,
-        ".seen._heard": version_vector.MAX_WRITERS,
+        **dict.fromkeys(_OF_WRITERS, version_vector.MAX_WRITERS),
+        **{f"._past.{table}": past_exchange.MAX_PEERS for table in ("_peers", "_offers", "_unasked")},
+        "._seconds": 2 * MAX_ENTRIES + 1,
         ".map._buckets": BUCKETS,
         SHARE: MAX_BYTES // SHARES,
-        **dict.fromkeys((*_OF_ENTRIES, ".map._bytes_of", "._index.checksums"), MAX_ENTRIES),
+        **dict.fromkeys((*_OF_ENTRIES, ".map._bytes_of", ".map._changed_writers", "._index.checksums"), MAX_ENTRIES),
         **dict.fromkeys(("._index.shown", "._index.of_node", "._awaited", "._hidden", "._reviews"), MAX_ENTRIES),
         **{f"{SHARED}]{table}": SHARED_ENTRIES for table in _OF_ENTRIES},
         **{f"{TIGHT}]{table}": TIGHT_ENTRIES for table in _OF_ENTRIES},

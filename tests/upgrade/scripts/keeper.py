@@ -54,6 +54,9 @@ class Keeper:
         kept = self.node.maps.open(name, persist=True)
         return {describe(key): describe(kept[key]) for key in kept}
 
+    async def sync_map(self, name):
+        await self.node.maps.open(name, persist=True).synced()
+
     async def tombstones(self, name):
         return self.node.maps.open(name, persist=True).statistics().tombstones
 

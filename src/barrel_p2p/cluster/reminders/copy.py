@@ -310,7 +310,8 @@ class Copy(NodeService):
         if not clients or not self._state.map or self.context.is_client:
             return False
         before = self._clients
-        self._clients = {node: span for node, span, _ in self._state.seen.items() if node in clients}
+        seen = self._state.seen
+        self._clients = {node: seen.span(node) for node in clients if node in seen}
         return any(span != before.get(node) for node, span in self._clients.items())
 
     # --- the disk -----------------------------------------------------------------------------------------------------

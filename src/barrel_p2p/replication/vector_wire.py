@@ -1,0 +1,70 @@
+"""Version vectors as terms, and the check of those that other nodes send.
+
+A vector is ``#{Node => {Heard, From, To}}``, with three timestamps. ``{Heard}`` is a writer whose writes were not seen.
+Past rows come by the thousand, so they have each stamp as one integer, which halves their size.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, Final
+
+from barrel_p2p.replication.digests import read_numbers
+from barrel_p2p.replication.hlc import from_term, to_term
+from barrel_p2p.replication.version_vector import MAX_WRITERS, NOTHING, Row
+from barrel_p2p.term.types import Atom
+
+ABRIDGED: Final = Atom("abridged")
+
+
+def write_vector(rows: Iterable[Row]) -> dict[Atom, tuple[Any, ...]]:
+    return {
+        node: (to_term(heard),) if span == NOTHING else (to_term(heard), to_term(span[0]), to_term(span[1]))
+        for node, span, heard in rows
+    }
+
+
+def read_vector(vector: Any, latest_ms: int) -> Iterator[Row]:
+    """The rows of a version vector. Those with an error or a stamp after ``latest_ms`` are left out."""
+    return _read_rows(vector, latest_ms, from_term)
+
+
+def write_past(rows: Iterable[Row]) -> dict[Atom, tuple[int, ...]]:
+    return {node: (heard,) if span == NOTHING else (heard, *span) for node, span, heard in rows}
+
+
+def read_past(rows: Any, latest_ms: int) -> Iterator[Row]:
+    """As ``read_vector``, for the result of ``write_past``."""
+    return _read_rows(rows, latest_ms, _packed_stamp)
+
+
+def split_abridged(vector: Any) -> tuple[Any, int | None]:
+    """Return the rows of ``{abridged, Checksum, Vector}`` and its checksum. A whole vector has none."""
+    match vector:
+        case (Atom() as tag, int() as checksum, rows) if tag == ABRIDGED:
+            return rows, checksum
+    return vector, None
+
+
+def read_day_sums(data: Any) -> dict[int, int] | None:
+    """The ``Archive.sums`` of another node. None for what no node sends."""
+    numbers = read_numbers(data) if data.__class__ is bytes and len(data) <= 16 * MAX_WRITERS else None
+    if numbers is None or len(numbers) % 2:
+        return None
+    return dict(zip(numbers[::2], numbers[1::2], strict=True))
+
+
+def _packed_stamp(term: Any) -> int | None:
+    return from_term(to_term(term)) if term.__class__ is int else None
+
+
+def _read_rows(rows: Any, latest_ms: int, read_stamp: Callable[[Any], int | None]) -> Iterator[Row]:
+    if not isinstance(rows, Mapping) or len(rows) > MAX_WRITERS:
+        return
+    for node, terms in rows.items():
+        if node.__class__ is not Atom or terms.__class__ is not tuple or len(terms) not in (1, 3):
+            continue
+        stamps = [stamp for stamp in map(read_stamp, terms) if stamp is not None and stamp >> 32 <= latest_ms]
+        if len(stamps) == len(terms):
+            heard, *span = stamps
+            yield node, (span[0], span[1]) if span else NOTHING, heard
