@@ -38,6 +38,12 @@ def numpy_out(value: Any) -> Any:
     return {STRUCT: ARRAY, DTYPE: value.dtype.str, SHAPE: value.shape, DATA: memoryview(flat)}
 
 
+def is_longer(value: Any, limit: int) -> bool:
+    """Whether a value is an array of more than ``limit`` bytes. Its term might take a copy."""
+    numpy: Any = sys.modules.get("numpy")
+    return numpy is not None and isinstance(value, numpy.ndarray) and value.nbytes > limit
+
+
 def _has_plain_name(numpy: Any, dtype: Any) -> bool:
     """Whether the receiver gets this very type from its name. Another package's ``float8_e5m2`` is called ``<f1``."""
     try:

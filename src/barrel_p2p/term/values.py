@@ -24,6 +24,7 @@ from barrel_p2p.term import (
     advice,
     arrays,
     classes,
+    measuring,
     models,
     plain_classes,
     refusals,
@@ -59,6 +60,9 @@ def outgoing(value: Any, exact: bool, for_keys: bool = False) -> Any:
         EncodeError: the value has no Erlang form.
     """
     kind = type(value)
+    measurement = measuring.current.get()
+    if measurement is not None and measurement.skips(value):
+        return ()
     try:
         write = registered.get(kind)
         if write is not None:

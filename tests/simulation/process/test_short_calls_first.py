@@ -1,12 +1,14 @@
 """A short call doesn't wait for the large calls and replies of other servers, and a timer stalls no server."""
 
 import asyncio
+import io
 import weakref
 from contextvars import Context
 
 import pytest
 
-from barrel_p2p import GenServer, cast, entity, method, receive, self_pid, send, send_after, spawn, stop, via
+from barrel_p2p import GenServer, cast, entity, method, receive, self_pid, send, send_after, sendable, spawn, stop, via
+from barrel_p2p.term.size import weigh_message
 from barrel_p2p.testing.world import connection
 from harness.stories import story
 
@@ -277,3 +279,71 @@ async def test_a_server_keeps_no_message_of_a_timer_that_it_has_handled(world):
     await host.run(program)
     await asyncio.sleep(5)
     assert not jobs
+
+
+@sendable("Tests.Upload", dump=lambda upload: {"data": upload.file.read()}, load=lambda fields: Upload(fields["data"]))
+class Upload:
+    def __init__(self, data):
+        self.file = io.BytesIO(data)
+
+
+class Album(GenServer):
+    async def init(self, key=None):
+        pass
+
+    @method
+    async def add(self, uploads):
+        return len(uploads[0].file.read())
+
+
+@pytest.mark.parametrize("size", [10, SIZE])
+@pytest.mark.parametrize("kind", ["pid", "registry", "pool", "entity", "rpc"])
+@story
+async def test_a_waiting_call_runs_no_dump_to_learn_its_size(world, kind, size):
+    async def start():
+        worker.node.entities.register("album", Album)
+        worker.node.export(lambda uploads: len(uploads[0].file.read()), module="album", name="add")
+        for registry in "registry", "pool":
+            await Album.start(name=via(registry, registry))
+        return await Album.start()
+
+    def add(upload):
+        if kind == "rpc":
+            return web.node.rpc(worker.name, "album", "add", [[upload]], LONG_S)
+        address = {"pid": pid, "entity": entity("album", 1)}.get(kind) or via(kind, kind)
+        return Album.at(address, timeout=LONG_S).add([upload])
+
+    async def program():
+        for _ in range(25):  # They congest the connection.
+            send(("nobody", worker.name), bytes(SIZE))
+        return await asyncio.gather(*(add(Upload(bytes(size))) for _ in range(10)))
+
+    web, worker = await slow_pair(world)
+    pid = await worker.run(start)
+    await asyncio.sleep(10)
+    assert await web.run(program) == [size] * 10
+
+
+@story
+async def test_nor_does_a_cast_that_waits_for_its_entity(world):
+    class Archive(Album):
+        async def handle_cast(self, upload):
+            sizes.append(len(upload.file.read()))
+
+    sizes = []
+    web, worker = await world.cluster(2)
+    await worker.run(worker.node.entities.register, "archive", Archive)
+    await web.run(cast, entity("archive", 1), Upload(bytes(10)))
+    await world.until(lambda: sizes)
+    assert sizes == [10]
+
+
+@story
+async def test_nor_does_a_bounded_mailbox_which_still_counts_the_bytes(world):
+    class Bounded(Album):
+        max_mailbox = 100
+
+    web, worker = await world.cluster(2)
+    album = Album.at(await worker.run(Bounded.start))
+    assert await web.run(album.add, [Upload(bytes(10))]) == 10
+    assert SIZE < weigh_message([Upload(bytearray(SIZE))]) < 2 * SIZE

@@ -20,7 +20,7 @@ from barrel_p2p.process.backpressure.stalls import Stalls
 from barrel_p2p.process.process import Process
 from barrel_p2p.support.blocks import contextmanager
 from barrel_p2p.support.futures import set_result
-from barrel_p2p.term.size import fits, is_shorter
+from barrel_p2p.term.size import is_shorter, is_tiny
 from barrel_p2p.term.types import Atom, Pid
 
 #: A request is tiny if it fits this often into the room below the hard limit. So tiny requests never use it up.
@@ -209,7 +209,7 @@ class SendQueue:
         backlog = self._backlogs.get(sender)
         if backlog is not None and (backlog.may_reach(server) or not is_shorter(request, LARGE)):
             return True
-        return self.is_congested and not fits(request, self._room // TINY_SHARE)
+        return self.is_congested and not is_tiny(request, self._room // TINY_SHARE)
 
     async def wait(self, sender: Sender, server: Server | None = None, *, is_short: bool = False) -> bool:
         """Wait for a turn, which must be used without an await. False: the way may have changed, so look again."""
