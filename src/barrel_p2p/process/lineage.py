@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import weakref
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
@@ -14,10 +15,11 @@ if TYPE_CHECKING:
     from barrel_p2p.process.runtime import Runtime
 
 #: A supervisor sets it while it starts a child. The child inherits it, and so does whatever the child starts.
-inherited_lineage: Final[ContextVar[Lineage | None]] = ContextVar("barrel_p2p_lineage", default=None)
+#: The reference is weak, because a lineage may hold the child's arguments, and what the child starts may outlive it.
+inherited_lineage: Final[ContextVar[weakref.ref[Lineage] | None]] = ContextVar("barrel_p2p_lineage", default=None)
 
 
-class Lineage(Struct, frozen=True, eq=False):
+class Lineage(Struct, frozen=True, eq=False, weakref=True):
     """The place of a child in its supervision tree. It stays the same object while the supervisor runs.
 
     Attributes:
@@ -47,6 +49,12 @@ class Lineage(Struct, frozen=True, eq=False):
         return self.parent.continues(earlier.parent)
 
 
+def nearest_lineage() -> Lineage | None:
+    """The lineage of the child that runs the calling code, or has started it. None once its supervisor forgets it."""
+    reference = inherited_lineage.get()
+    return None if reference is None else reference()
+
+
 def own_lineage() -> Lineage | None:
     """None unless the current process is the child of a supervisor."""
     process = current.get()
@@ -54,7 +62,7 @@ def own_lineage() -> Lineage | None:
         return None
     runtime = process.runtime
     is_starting = not runtime.starting_supervisors.isdisjoint(process.links or ())
-    return inherited_lineage.get() if is_starting or process.pid in runtime.supervisors else None
+    return nearest_lineage() if is_starting or process.pid in runtime.supervisors else None
 
 
 def _are_equal(one: object, other: object) -> bool:

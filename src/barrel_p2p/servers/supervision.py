@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import weakref
 from collections import deque
 from collections.abc import Collection, Iterable
 from functools import partial
@@ -18,7 +19,7 @@ from barrel_p2p.metrics.telemetry import OTHER
 from barrel_p2p.process.api import exit, process_flag, unlink
 from barrel_p2p.process.call import GEN_CAST, call, find_server, is_in_vain
 from barrel_p2p.process.current import current_process
-from barrel_p2p.process.lineage import Lineage, inherited_lineage
+from barrel_p2p.process.lineage import Lineage, inherited_lineage, nearest_lineage
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import KILL, SHUTDOWN, is_orderly, is_word, user_traceback
 from barrel_p2p.process.requests import send_request
@@ -94,7 +95,7 @@ class Supervision:
         name_or_spec = spec.name if isinstance(spec.name, str) else spec  # The instances of a pool share their name.
         identity = (process.name, self.title, spec.id if has_unique_id else name_or_spec)
         job = name_or_spec if spec.restart == "temporary" else None
-        lineage = Lineage(process.runtime, process.pid, inherited_lineage.get(), identity, job)
+        lineage = Lineage(process.runtime, process.pid, nearest_lineage(), identity, job)
         return Child(spec, lineage)
 
     async def start(self, child: Child) -> None:
@@ -103,7 +104,7 @@ class Supervision:
         child.end_pause()
         runtime = self._process.runtime
         runtime.starting_supervisors.add(self._process.pid)
-        token = inherited_lineage.set(child.lineage)
+        token = inherited_lineage.set(weakref.ref(child.lineage))
         try:
             child.pid = await child.spec.launch()
         except StartError as error:

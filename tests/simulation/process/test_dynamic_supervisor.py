@@ -1,6 +1,7 @@
 """What ``DynamicSupervisor`` does over time. ``tests/interop`` compares its answers with Elixir's."""
 
 import asyncio
+import weakref
 
 import pytest
 
@@ -14,6 +15,8 @@ from barrel_p2p import (
     exit,
     is_alive,
     process_flag,
+    receive,
+    spawn,
     stop,
     whereis,
 )
@@ -98,3 +101,27 @@ async def test_wrong_arguments_raise_in_the_caller(world):
     for what, restart in (7, None), (Session, "sometimes"), (ChildSpec(1, Session), "temporary"):
         with pytest.raises(ConfigError):
             await host.run(DynamicSupervisor.start_child, "jobs", what, restart=restart)
+
+
+@story
+async def test_a_process_that_a_job_has_started_does_not_keep_its_arguments(world):
+    class Upload:
+        pass
+
+    async def job(upload):
+        sessions.append(spawn(receive))
+
+    async def program():
+        jobs = await DynamicSupervisor.start_link()
+        uploads = weakref.WeakSet()
+        for restart in "temporary", "transient":
+            uploads.add(upload := Upload())
+            await DynamicSupervisor.start_child(jobs, job, upload, restart=restart)
+        del upload
+        await DynamicSupervisor.which_children(jobs)  # The supervisor holds its latest request.
+        await asyncio.sleep(1)
+        assert list(map(is_alive, sessions)) == [True, True]
+        assert not uploads
+
+    sessions = []
+    await (await world.start("a")).run(program)
