@@ -17,6 +17,7 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import BarrelError
 from barrel_p2p.maps.service import MapsService
 from barrel_p2p.membership.joining.service import JoiningService
+from barrel_p2p.process.current import caller_in
 from barrel_p2p.process.reasons import reason_of
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.registry.service import RegistryService, copied, name_key
@@ -109,6 +110,13 @@ class Offers:
         await wait_until(
             lambda: key not in self._reserved or not self._reserved[key].has_started, self._changed, timeout
         )
+
+    def is_called_from_init(self) -> bool:
+        """Whether the current task runs the ``init`` of a server that has a reservation."""
+        caller = caller_in(self._runtime)
+        if caller is None or caller.task is not asyncio.current_task():
+            return False
+        return any(each.pid == caller.pid and not each.has_started for each in self._reserved.values())
 
     def are_complete(self) -> bool:
         return not self._reserved

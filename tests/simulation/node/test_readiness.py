@@ -176,3 +176,32 @@ async def test_the_wait_may_begin_during_the_start(tmp_path):
         assert node.ready
     finally:
         await node.stop()
+
+
+class Thumbnails(GenServer):
+    async def init(self, node):
+        self.task = asyncio.create_task(picture_when_ready(node))
+        await node.wait_ready()
+        self.services = len(node.registry.list())
+        await asyncio.sleep(1)
+        assert not self.task.done()
+
+    @method
+    async def report(self):
+        await self.task
+        return self.services
+
+
+@story
+async def test_the_init_of_a_pools_server_waits_for_everything_but_offers(world):
+    async def start_two(node):
+        servers = await asyncio.gather(*(Thumbnails.start(node, name=via("pool", name)) for name in "ab"))
+        return [await Thumbnails.at(server).report() for server in servers]
+
+    seed, web = await world.cluster(2)
+    await web.run(offer, web.node)
+    await asyncio.sleep(1)
+    seed.block(2)
+    worker = await world.start("worker", contact_nodes=[seed.name])
+    async with asyncio.timeout(60):
+        assert await worker.run(start_two, worker.node) == [3, 3]
