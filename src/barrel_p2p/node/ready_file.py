@@ -45,14 +45,19 @@ class ReadyFile(NodeService):
         self._refused = False
         self._exists = False
         self._loop = asyncio.get_running_loop()
+        if self._may_change():
+            self._clear()
+        self._timer: asyncio.Handle = self._loop.call_soon(self._renew)
+
+    def _clear(self) -> None:
+        """Remove what a killed node has left, and check that the file can be written."""
+        path = self._path
         try:
-            if self._may_change():
-                path.unlink(missing_ok=True)
+            path.unlink(missing_ok=True)
         except OSError as error:
             raise ConfigError(f"ready_file: can't replace {path}: {error.strerror}", "ready_file") from None
         if not os.access(path.parent, os.W_OK | os.X_OK):
             raise ConfigError(f"ready_file: {path.parent} must be a directory that this user can write", "ready_file")
-        self._timer: asyncio.Handle = self._loop.call_soon(self._renew)
 
     def check(self) -> None:
         """Remove the file at once if the node is no longer ready."""

@@ -206,6 +206,22 @@ async def test_a_client_has_a_ready_file_only_while_no_named_node_has_it(cluster
     assert not list(ready.parent.glob(".*.barrel-lock"))
 
 
+async def test_a_client_needs_no_right_to_the_ready_file_of_a_node(
+    cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ready = tmp_path / "run" / "ready"
+    ready.parent.mkdir()
+    bob = await cluster.node("bob", ready_file=ready)
+    await until(ready.exists)
+    may_access = os.access  # No mode of a directory keeps root out.
+    monkeypatch.setattr(os, "access", lambda path, mode: path != ready.parent and may_access(path, mode))
+    async with client(cluster, ready_file=ready) as script:
+        assert await script.ping(bob.name)
+    await bob.stop()
+    with pytest.raises(ConfigError, match="a directory that this user can write"):
+        await client(cluster, ready_file=ready).start()
+
+
 VISITS = """
 import asyncio, gc, json, os, sys, weakref
 from concurrent.futures import ThreadPoolExecutor
