@@ -347,3 +347,15 @@ async def test_a_container_arrives_as_its_methods_show_it(layers):
     message = {"type": "refused", "errors": (errors,), "query": MultiValueDict({"page": ["1", "2"]})}
     await sender.send(channel, message)
     assert await take(receiver, channel) == [json.loads(json.dumps(message))]
+
+
+@pytest.mark.parametrize("plain", [1.5, 7, "text", b"bytes"])
+async def test_a_subclass_arrives_as_its_plain_value(layers, plain):
+    sender, receiver = await layers()
+    channel = await receiver.new_channel()
+    conversions = dict.fromkeys(["__str__", "__bytes__", "__int__", "__float__"])
+    value = type("Own", (type(plain),), conversions)(plain)
+    await sender.send(channel, {"type": "news", "value": value, "keys": {value: [value]}})
+    (message,) = await take(receiver, channel)
+    assert message == {"type": "news", "value": plain, "keys": {plain: [plain]}}
+    assert type(message["value"]) is type(plain)

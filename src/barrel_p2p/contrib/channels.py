@@ -138,8 +138,14 @@ def _shown(value: object) -> object:
     return value
 
 
-def _plain(value: object) -> str:
-    """Templates return a subclass of ``str``."""
+def _plain(value: object) -> str | bytes | int | float:
+    """The value of a subclass, without its own conversions. Templates return such a text, and NumPy such a number."""
     if isinstance(value, str):
         return str.__str__(value)
+    if isinstance(value, (bytes, bytearray)):
+        return bytes(memoryview(value))
+    if isinstance(value, int):
+        return int.__int__(value)
+    if isinstance(value, float):
+        return float.__float__(value)
     raise TypeError(f"a message can't contain {value!r:.80}: use texts, bytes, numbers, lists and dicts")
