@@ -11,10 +11,14 @@ from __future__ import annotations
 
 import gc
 import sys
+import sysconfig
 import weakref
 from typing import Any, Final
 
 from msgspec import Struct
+
+#: The lowest generation of a full collection. Free-threaded Python has no others, and calls its automatic ones 0.
+_FULL_GENERATION: Final = 0 if sysconfig.get_config_var("Py_GIL_DISABLED") else 2
 
 
 class Unknown(Struct, frozen=True):
@@ -66,7 +70,7 @@ class _Table:
             self.held.pop(key, None)
 
     def _collected(self, phase: str, info: dict[str, int]) -> None:
-        if phase == "stop" and info["generation"] == 2:
+        if phase == "stop" and info["generation"] >= _FULL_GENERATION:
             self._sweep()
 
 

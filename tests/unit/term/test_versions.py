@@ -70,6 +70,20 @@ def test_unknown_fields_end_with_their_objects(release, head):
     assert len(table) == before + 1 and unknown_fields.of(kept).fields == {"tier": "free"}
 
 
+@pytest.mark.slow
+@pytest.mark.free_threaded
+def test_an_automatic_collection_sweeps_unknown_fields():
+    table = unknown_fields._Table()
+    table.add(tuple(range(3)), unknown_fields.Unknown({"tier": "free"}, were_stored=False))
+    survivors = []
+    try:
+        while table.held and len(survivors) < 10_000_000:
+            survivors.append([])
+    finally:
+        gc.callbacks.remove(table._collected)
+    assert not table.unknown
+
+
 def test_a_refused_class_is_logged_once(release, caplog):
     data = CODEC.encode(release(CART + COUNT).Cart())
     release(CART + " owner: str\n" + COUNT)
