@@ -28,6 +28,8 @@ jobs:
       - run: cp .github/rust-toolchain.toml . && rustup toolchain install
       - if: contains(matrix.machines, 'windows')
         run: sudo .ci/install-debian MinGW gcc-mingw-w64-x86-64-win32
+      - if: contains(matrix.machines, 'x86_64t')  # It installs the Python that optimizes and tries that wheel.
+        uses: mamba-org/setup-micromamba@v2
       - run: make wheel
         env:
           MACHINES: ${{ matrix.machines }}

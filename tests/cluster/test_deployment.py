@@ -10,6 +10,8 @@ import dataclasses
 import itertools
 import json
 import os
+import platform
+import runpy
 import secrets
 import shlex
 import shutil
@@ -17,6 +19,8 @@ import signal
 import subprocess
 import sys
 import time
+import venv
+import zipfile
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -338,7 +342,7 @@ def test_the_steps_apply_the_image_that_they_push(manifest: str) -> None:
 
 def test_sigterm_ends_a_container_that_waits_for_dns(tmp_path: Path) -> None:
     skip_without_namespaces()
-    programs = {"hostname": "echo 127.0.0.1", "getent": "kill -TERM 1", "barrel": "echo started"}
+    programs = {"hostname": "echo 127.0.0.1", "getent": "kill -TERM 1; sleep 1000", "barrel": "echo started"}
     for name, script in programs.items():
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / name).chmod(0o755)
@@ -346,6 +350,32 @@ def test_sigterm_ends_a_container_that_waits_for_dns(tmp_path: Path) -> None:
     words = ["unshare", "--pid", "--kill-child", *COMMAND]
     ended = subprocess.run(words, env=environ, capture_output=True, text=True, timeout=60, check=False)
     assert (ended.returncode, ended.stdout) == (128 + signal.SIGTERM, "")
+
+
+@pytest.mark.slow
+def test_the_image_installs_the_wheel_that_fits_its_python(tmp_path: Path) -> None:
+    dist, site = tmp_path / "dist", tmp_path / "venv"
+    dist.mkdir()
+    for machine, target in runpy.run_path(str(ROOT / ".ci" / "wheel.py"))["TARGETS"].items():
+        is_manylinux = "manylinux2014" in target.options
+        system = f"manylinux_2_17_{target.tag}.manylinux2014_{target.tag}" if is_manylinux else target.tag
+        make_wheel(dist, f"{target.abi}-{system}", machine)
+    venv.create(site, symlinks=True)
+    [step] = [line for line in (EXAMPLE / "Dockerfile").read_text().splitlines() if line.startswith("RUN pip")]
+    pip = f'pip() {{ "{sys.executable}" -m pip --python "{site}/bin/python" "$@"; }}'
+    script = f"{pip}; {step.removeprefix('RUN').replace('/tmp/dist', str(dist))}"
+    subprocess.run(["sh", "-c", script], env=os.environ | {"PIP_NO_INDEX": "1"}, cwd=tmp_path, check=True)
+    [installed] = site.glob("lib/*/site-packages/barrel_p2p/machine")
+    assert installed.read_text() == platform.machine()
+
+
+def make_wheel(folder: Path, tag: str, machine: str) -> None:
+    info = "barrel_p2p-1.0.dist-info"
+    with zipfile.ZipFile(folder / f"barrel_p2p-1.0-{tag}.whl", "w") as wheel:
+        wheel.writestr("barrel_p2p/machine", machine)
+        wheel.writestr(f"{info}/METADATA", "Metadata-Version: 2.1\nName: barrel-p2p\nVersion: 1.0\n")
+        wheel.writestr(f"{info}/WHEEL", f"Wheel-Version: 1.0\nRoot-Is-Purelib: false\nTag: {tag}\n")
+        wheel.writestr(f"{info}/RECORD", "")
 
 
 def test_any_user_may_write_to_the_working_directory_of_the_image(tmp_path: Path) -> None:

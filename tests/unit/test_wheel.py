@@ -13,6 +13,7 @@ from importlib.metadata import distribution
 from pathlib import Path
 
 import pytest
+import yaml
 
 from barrel_p2p import _native
 from harness import needs
@@ -101,3 +102,13 @@ def test_the_package_has_a_notice_for_each_crate() -> None:
     notices = distribution("barrel-p2p").read_text("licenses/THIRD-PARTY-NOTICES")
     assert any(crate.startswith("aws-lc-sys ") for crate in crates)
     assert crates == set(re.findall(r"^Crate: (\S+ \S+)", notices, re.MULTILINE)), "run `make notices`"
+
+
+def test_the_workflow_can_try_each_linux_wheel_for_its_own_processor() -> None:
+    build = yaml.safe_load((ROOT / ".github/workflows/wheels.yml").read_text())["jobs"]["build"]
+    runners = {
+        name: row["runner"] for row in build["strategy"]["matrix"]["include"] for name in row["machines"].split()
+    }
+    assert [runners[name].endswith("-arm") for name in ("x86_64", "x86_64t", "aarch64")] == [False, False, True]
+    [step] = [step for step in build["steps"] if "micromamba" in step.get("uses", "")]  # It brings Python 3.14t.
+    assert step["if"] == f"contains(matrix.machines, '{SCRIPT['FREE_THREADED']}')"
