@@ -50,6 +50,8 @@ MAX_SHARE_BYTES: Final = 160 << 20  # a service takes some 1,300 bytes, and a gr
 MIN_MESSAGE: Final = 65_536  # many times the largest message of the overlay
 #: Bytes of a message that every node accepts, several times the largest value of a map. Peers rely on this number.
 MIN_ACCEPTED: Final = 4 << 20
+MIN_STREAMS: Final = 200  # what QUIC's limit of every connection leaves beside the distribution
+MAX_STREAMS: Final = 100_000  # QUIC prepares a place for each stream when a connection begins
 DISCOVERY_DIR: Final = Path("data/discovery")
 MAX_SLOTS: Final = 128  # with their spares, as many as a kind of entities can have hosts
 DRAIN_TIMEOUT_MS = 5_000
@@ -198,6 +200,9 @@ class Options(MembershipOptions):
     send_hard_limit: int = 256 << 20
     """A connection with more unsent bytes is closed, because its senders never awaited. Replies may take twice as
     much besides, and then fail. The default is twice the largest message."""
+    max_streams: int = MIN_STREAMS
+    """The byte streams that this node and one peer may each keep open, from 200 to 100,000. The lower value of two
+    nodes holds for both. A stream that nobody reads takes 256 KiB beside ``max_unread_bytes``."""
     max_unread_bytes: int = 512 << 20
     """The budget for the unread bytes of all byte streams of this node. Each stream may hold 256 KiB besides. Writers
     wait while the budget is used up. The default lets 64 writers be 8 MiB ahead of their readers."""
@@ -311,6 +316,7 @@ class Options(MembershipOptions):
         require("zone", is_zone and (self.zone or "").isprintable(), "a text of 1 to 255 printable characters")
         between("listen_port", 0, 65535, "a port")
         between("busy_wait_us", 0, 1_000, "a whole number")
+        between("max_streams", MIN_STREAMS, MAX_STREAMS, "a whole number")
         if self.epmd_port is not None:
             between("epmd_port", 1, 65535, "a port")
         if self.slots is not None:

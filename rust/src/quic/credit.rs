@@ -11,7 +11,7 @@ use bytes::Buf;
 pub const STREAM: u64 = 0;
 /// Part of the protocol. It is the default of `stream_receive_window`.
 pub const WINDOW: u64 = 8 << 20;
-/// Part of the protocol. It is one read of a program, and all streams that a peer may open take 60 MiB of it.
+/// Part of the protocol. It is one read of a program, and all streams that a peer may open by default take 60 MiB of it.
 pub const BASE_WINDOW: u64 = 256 << 10;
 /// The bytes that a reader takes between two credits. quinn updates its windows at the same fraction.
 const STEP: u64 = WINDOW / 8;

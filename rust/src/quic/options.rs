@@ -112,7 +112,8 @@ options! {
     /// A peer that dialed us must finish the TLS handshake within this time: the Erlang library's
     /// auth_handshake_timeout.
     handshake_timeout_ms = 10_000;
-    /// Streams that a peer may have open. Erlang opens 17 at once, and user streams come on top.
+    /// Streams that a peer may have open, unless `start_dist` allows more. Erlang opens 17 at once, and user streams come
+    /// on top.
     max_bidi_streams = 256;
     /// Only one is used, for authentication.
     max_uni_streams = 4;

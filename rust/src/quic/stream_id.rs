@@ -7,6 +7,9 @@
 use crate::frame::lanes::Lane;
 use quinn_proto::{StreamId, VarInt};
 
+/// The bidirectional streams of a dialer that are no user streams. An acceptor has one less.
+pub const RESERVED_STREAMS: u64 = 17;
+
 /// Stream 0, and the first unidirectional stream of either side.
 pub fn is_handshake(stream: u64) -> bool {
     matches!(stream, 0 | 2 | 3)

@@ -10,14 +10,17 @@
 //!
 //! Erlang's stack keeps a broken record of a stream whose first frame is a RESET_STREAM or STOP_SENDING. On our own
 //! streams both frames therefore wait until the peer has acknowledged something that we wrote.
+//!
+//! A reset drops the bytes that the peer's program hasn't read. A *cut* is a reset that keeps them: it waits until all
+//! bytes are acknowledged, and its code tells `unread.rs` not to drop them. Other peers take it for an ordinary reset.
 
 use super::credit::{Allowance, Credit, Demand, FlowControl, Kind, BASE_WINDOW};
 use super::grants::{Grants, Key};
 use super::meter::Meter;
 use super::options::{varint, Options};
 use super::preamble::Preamble;
-use super::stream_id::{is_user, stream_id};
-use super::unread::{Quota, Unread};
+use super::stream_id::{is_user, stream_id, RESERVED_STREAMS};
+use super::unread::{Quota, Unread, CUT};
 use super::{End, Event, Found};
 use bytes::{Buf, Bytes};
 use quinn_proto::{Connection, Dir, ReadError, WriteError};
@@ -49,6 +52,8 @@ pub struct UserStreams {
     full: Vec<u64>,
     /// Streams of ours to reset or stop once something on them is acknowledged.
     doomed: Vec<u64>,
+    /// Streams to cut once everything on them is acknowledged. They have given QUIC all their bytes.
+    cuts: Vec<u64>,
     /// Streams on which the peer waits for our release.
     recalled: BTreeSet<u64>,
     held: Meter,
@@ -105,7 +110,9 @@ enum SendPhase {
     Open,
     /// The end follows what is queued.
     Ending,
-    /// QUIC has the end, but it is not acknowledged yet.
+    /// A cut follows what is queued.
+    Cutting,
+    /// QUIC has all bytes. The peer has not acknowledged them, or their end.
     Ended,
     Done,
 }
@@ -135,11 +142,25 @@ impl UserStreams {
         }
     }
 
-    /// The distribution starts.
-    pub fn start(&mut self, flow: FlowControl, grants: Grants, options: &Options) {
+    /// The distribution starts. Each side may keep at least `max_streams` user streams open from now on.
+    ///
+    /// Both sides must have agreed on that number. Each needs a quota for the bytes on its own streams too, or these
+    /// would wait in quinn and use up the window of the messages.
+    pub fn start(
+        &mut self,
+        quic: &mut Connection,
+        flow: FlowControl,
+        max_streams: Option<u64>,
+        grants: Grants,
+        options: &Options,
+    ) {
+        let places = max_streams
+            .map_or(0, places_for)
+            .max(options.max_bidi_streams);
+        quic.set_max_concurrent_streams(Dir::Bi, varint(places));
         let window = options.stream_receive_window;
         // Both sides open streams. One more window pays for the gaps of a lossy path.
-        let beside_budget = 2 * options.max_bidi_streams * BASE_WINDOW + window;
+        let beside_budget = 2 * places * BASE_WINDOW + window;
         self.quota = Quota::new(
             window,
             options.max_unread_bytes.saturating_add(beside_budget),
@@ -178,9 +199,18 @@ impl UserStreams {
 
     /// Ends our half after what is queued.
     pub fn finish(&mut self, stream: u64) {
+        self.end_after_queue(stream, SendPhase::Ending);
+    }
+
+    /// Resets our half with the code `CUT`, once the peer has everything that is queued.
+    pub fn cut(&mut self, stream: u64) {
+        self.end_after_queue(stream, SendPhase::Cutting);
+    }
+
+    fn end_after_queue(&mut self, stream: u64, phase: SendPhase) {
         if let Some(known) = self.streams.get_mut(&stream) {
             if known.sending.phase == SendPhase::Open {
-                known.sending.phase = SendPhase::Ending;
+                known.sending.phase = phase;
                 self.schedule(stream);
             }
         }
@@ -230,7 +260,7 @@ impl UserStreams {
     /// Nobody takes this stream of the peer.
     pub fn refuse(&mut self, quic: &mut Connection, stream: u64) {
         self.counters.refused += 1;
-        self.cut(quic, stream);
+        self.turn_away(quic, stream);
     }
 
     /// Reads up to `max` bytes that have arrived. Also returns whether there is something to send now.
@@ -300,7 +330,7 @@ impl UserStreams {
         if unfinished {
             if self.parked.len() as u64 >= options.max_preambles {
                 self.counters.crowded += 1;
-                self.cut(quic, stream);
+                self.turn_away(quic, stream);
             } else {
                 let limit = Duration::from_millis(options.preamble_timeout_ms);
                 self.parked.push_back((stream, now + limit));
@@ -388,7 +418,7 @@ impl UserStreams {
             }
             self.parked.pop_front();
             self.counters.unfinished += 1;
-            self.cut(quic, stream);
+            self.turn_away(quic, stream);
             any = true;
         }
         any
@@ -436,6 +466,7 @@ impl UserStreams {
         self.sendable.clear();
         self.full.clear();
         self.doomed.clear();
+        self.cuts.clear();
         self.recalled.clear();
     }
 
@@ -486,7 +517,13 @@ impl UserStreams {
             }
             if more {
                 self.schedule(stream);
+            } else if sending.phase == SendPhase::Cutting && sending.queued == 0 {
+                sending.phase = SendPhase::Ended;
+                self.cuts.push(stream);
             }
+        }
+        for stream in std::mem::take(&mut self.cuts) {
+            self.cut_if_acknowledged(quic, stream, events);
         }
     }
 
@@ -549,6 +586,27 @@ impl UserStreams {
         }
     }
 
+    fn cut_if_acknowledged(
+        &mut self,
+        quic: &mut Connection,
+        stream: u64,
+        events: &mut VecDeque<Event>,
+    ) {
+        let Some(known) = self.streams.get(&stream) else {
+            return;
+        };
+        if known.sending.phase == SendPhase::Done {
+            return; // it was reset or stopped meanwhile
+        }
+        if known.sending.held.level() > 0 {
+            self.cuts.push(stream);
+            return;
+        }
+        // Fails only if the stream has ended already.
+        let _ = quic.send_stream(stream_id(stream)).reset(varint(CUT));
+        self.finished(stream, events);
+    }
+
     // --- reading the preamble ----------------------------------------------------------------------------------
 
     fn read_preamble(&mut self, quic: &mut Connection, stream: u64, events: &mut VecDeque<Event>) {
@@ -586,7 +644,7 @@ impl UserStreams {
     fn give_up(&mut self, quic: &mut Connection, stream: u64) {
         self.unpark(stream);
         self.counters.unfinished += 1;
-        self.cut(quic, stream);
+        self.turn_away(quic, stream);
     }
 
     fn unpark(&mut self, stream: u64) {
@@ -594,7 +652,7 @@ impl UserStreams {
     }
 
     /// Ends both halves of a peer's stream that has carried something.
-    fn cut(&mut self, quic: &mut Connection, stream: u64) {
+    fn turn_away(&mut self, quic: &mut Connection, stream: u64) {
         let (id, code) = (stream_id(stream), varint(REFUSED));
         // Both fail only if that half has ended already.
         let _ = quic.recv_stream(id).stop(code);
@@ -670,7 +728,7 @@ impl Sending {
     }
 
     fn has_more(&self) -> bool {
-        self.queued > 0 || self.phase == SendPhase::Ending
+        self.queued > 0 || matches!(self.phase, SendPhase::Ending | SendPhase::Cutting)
     }
 
     /// On a long path, the queue of a busy stream is often empty, but much is in flight.
@@ -759,6 +817,13 @@ impl Sending {
         self.phase = SendPhase::Done;
         self.congested = false;
     }
+}
+
+/// The limit for QUIC under which a peer can always have `user_streams` open.
+///
+/// quinn tells the peer of free places only once they are more than an eighth of all (`queue_max_stream_id`).
+fn places_for(user_streams: u64) -> u64 {
+    ((user_streams + RESERVED_STREAMS) * 8).div_ceil(7)
 }
 
 /// Whether a byte or the end of the stream has arrived.

@@ -17,6 +17,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
 
+/// The code of a reset that keeps the unread bytes: see `streams.rs`. It is far from the codes that programs choose.
+pub const CUT: u64 = 0x2B5D_9E37_79B9_7F49;
 /// A chunk keeps its datagram of up to 64 KiB alive. So shorter chunks are copied if the reader lags.
 const SHORT: usize = 16 << 10;
 /// The reader lags if it has left this many chunks when more arrive.
@@ -103,6 +105,9 @@ impl Unread {
         };
         match self.take_chunks(&mut chunks) {
             Ok(()) | Err(ReadError::Blocked) => {}
+            Err(ReadError::Reset(code)) if u64::from(code) == CUT => {
+                self.end = Some(End::Reset(CUT))
+            }
             Err(ReadError::Reset(code)) => self.discard(End::Reset(code.into())),
         }
         self.wants_transmit |= chunks.finalize().should_transmit();

@@ -103,6 +103,9 @@ class NodeOptions(TypedDict, total=False):
     send_hard_limit: int
     """A connection with more unsent bytes is closed, because its senders never awaited. Replies may take twice as
     much besides, and then fail. The default is twice the largest message."""
+    max_streams: int
+    """The byte streams that this node and one peer may each keep open, from 200 to 100,000. The lower value of two
+    nodes holds for both. A stream that nobody reads takes 256 KiB beside ``max_unread_bytes``."""
     max_unread_bytes: int
     """The budget for the unread bytes of all byte streams of this node. Each stream may hold 256 KiB besides. Writers
     wait while the budget is used up. The default lets 64 writers be 8 MiB ahead of their readers."""

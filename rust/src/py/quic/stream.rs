@@ -75,6 +75,12 @@ impl QuicStream {
         self.step(py, |streams, _, _| streams.finish(id)).map(drop)
     }
 
+    /// Like `finish`, but the peer's reader gets a reset with the code `CUT` in place of the end.
+    fn cut(&self, py: Python<'_>) -> PyResult<()> {
+        let id = self.id;
+        self.step(py, |streams, _, _| streams.cut(id)).map(drop)
+    }
+
     /// Ends our half at once.
     fn reset(&self, py: Python<'_>, code: u64) -> PyResult<()> {
         let id = self.id;

@@ -225,12 +225,14 @@ impl Connection {
     }
 
     /// From now on data streams are deframed, and `Channel` takes messages.
+    #[allow(clippy::too_many_arguments)]
     pub fn start_dist(
         &mut self,
         now: Instant,
         deframer: Deframer,
         form: Form,
         flow: FlowControl,
+        max_streams: Option<u64>,
         grants: Grants,
         options: &Options,
     ) -> Result<(), String> {
@@ -259,7 +261,8 @@ impl Connection {
         let window = options.stream_receive_window;
         self.quota = Quota::new(window, window * Lane::COUNT as u64);
         self.credit_decoder = (flow != FlowControl::Quic).then(credit::Decoder::default);
-        self.user.start(flow, grants, options);
+        self.user
+            .start(&mut self.quic, flow, max_streams, grants, options);
         self.merger = form.fences.then(Merger::default);
         self.deframer = Some(deframer);
         self.phase = Phase::Distribution;

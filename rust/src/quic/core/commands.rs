@@ -78,6 +78,7 @@ impl Core {
         long_frames: bool,
         lanes: bool,
         flow: FlowControl,
+        max_streams: Option<u64>,
         max_frame: usize,
         new_target: NewTarget,
     ) -> Result<(), String> {
@@ -104,6 +105,7 @@ impl Core {
             deframer,
             form,
             flow,
+            max_streams,
             self.grants.clone(),
             &self.options,
         )?;

@@ -238,7 +238,7 @@ class Carrier(ABC):
             flags=flags if options.published else flags & ~Flags.PUBLISHED,
             framing=framing,
             setup_time=options.setup_timeout_ms / 1000,
-            announcement=replace(OURS, is_client=self.is_client),
+            announcement=replace(OURS, is_client=self.is_client, max_streams=options.max_streams),
             max_message=options.max_message,
             started_at=asyncio.get_running_loop().time(),
         )
