@@ -1,4 +1,4 @@
-"""Notices that this host gets or loses an IP address: a cable is pulled, or a VPN starts."""
+"""Notices that this host gets or loses an IP address or a route: a cable is pulled, or a VPN starts."""
 
 from __future__ import annotations
 
@@ -11,42 +11,67 @@ from typing import Final
 from barrel_p2p.support.clock import LoopClock, Timers
 from barrel_p2p.support.platform.forks import keep_from_children
 from barrel_p2p.support.platform.readers import Readers
-from barrel_p2p.support.platform.sockets import address_reports
+from barrel_p2p.support.platform.sockets import address_reports, route_reports
 
 SETTLE_SECONDS: Final = 0.1  # one change brings several reports, and a new address comes after the old one went
+ROUTES_SETTLE_SECONDS: Final = 0.25  # a host of containers changes its routes all the time
+MAX_REPORTS: Final = 1000  # in one turn of the event loop; more than a socket's buffer holds
 
 
 class HostWatch:
-    """Calls ``changed`` soon after each change. Only Linux reports changes; elsewhere nothing happens."""
+    """Calls a function soon after each change. Only Linux reports changes; elsewhere nothing happens."""
 
-    def __init__(self, changed: Callable[[], None]) -> None:
-        self._changed = changed
+    def __init__(self, addresses_changed: Callable[[], None], routes_changed: Callable[[], None]) -> None:
         self._loop = asyncio.get_running_loop()
         self._readers = Readers(self._loop)
-        self._socket: socket.socket | None = None
+        self._sockets: list[socket.socket] = []
         self._timers = Timers(LoopClock(self._loop))
-        with contextlib.suppress(OSError):  # some sandboxes refuse such sockets
-            self._socket = address_reports()
-            if self._socket is not None:
-                self._readers.add(self._socket.fileno(), self._readable)
-                keep_from_children(self)
+        self._subscribe(address_reports, SETTLE_SECONDS, addresses_changed)
+        self._subscribe(route_reports, ROUTES_SETTLE_SECONDS, routes_changed)
+        keep_from_children(self)
 
     def descriptors(self) -> list[int]:
-        return self._readers.descriptors()
-
-    def _readable(self) -> None:
-        assert self._socket is not None
-        with contextlib.suppress(OSError):  # nothing more, or reports were lost: this one tells enough
-            while self._socket.recv(65536):
-                pass
-        self._timers.ensure("report", SETTLE_SECONDS, self._changed)
+        return [*self._readers.descriptors(), *(reports.fileno() for reports in self._sockets)]
 
     def close(self) -> None:
         self._timers.close()
-        if self._socket is not None:
-            self._readers.clear()
-            self._socket.close()
-            self._socket = None
+        self._readers.clear()
+        while self._sockets:
+            self._sockets.pop().close()
+
+    def _subscribe(
+        self, open_reports: Callable[[], socket.socket | None], settle_s: float, changed: Callable[[], None]
+    ) -> None:
+        """The socket isn't watched while a change settles. So a burst costs as much as a single report."""
+        try:
+            reports = open_reports()
+        except OSError:  # some sandboxes refuse such sockets
+            return
+        if reports is None:
+            return
+
+        def reported() -> None:
+            self._readers.remove(reports.fileno())
+            self._timers.ensure(reports, settle_s, settled)
+
+        def settled() -> None:
+            _discard(reports)
+            self._readers.add(reports.fileno(), reported)
+            changed()
+
+        self._sockets.append(reports)
+        self._readers.add(reports.fileno(), reported)
+
+
+def _discard(reports: socket.socket) -> None:
+    """Empty a socket. Its reports don't matter, because the caller looks at the host itself."""
+    for _ in range(MAX_REPORTS):
+        try:
+            reports.recv(1)
+        except BlockingIOError:
+            return
+        except OSError:  # the kernel has dropped reports
+            continue
 
 
 def source_address(peer: tuple[str, int]) -> str | None:

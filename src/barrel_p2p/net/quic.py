@@ -95,6 +95,7 @@ class QuicTransport(Transport):
         self._options = {"send_high_water": high_water, "send_low_water": high_water // 4, **options}
         self._on_accept = on_accept
         self._endpoint: _native.QuicEndpoint | None = None
+        self._listens_on_one_address = False
         self._connections: dict[int, QuicConnection] = {}
         self._inbound: dict[int, QuicConnection] = {}
         self._dials: dict[int, asyncio.Future[None]] = {}
@@ -124,7 +125,9 @@ class QuicTransport(Transport):
         """
         if self._endpoint is not None:
             raise ConfigError("this transport is already open: call listen once, before the first dial")
-        endpoint = self._open((str(listen_ip(host)), port))
+        address = listen_ip(host)
+        endpoint = self._open((str(address), port))
+        self._listens_on_one_address = not address.is_unspecified
         assert endpoint.listen_address is not None and endpoint.listen_fd is not None
         self.watch(endpoint.listen_fd)
         return endpoint.listen_address
@@ -316,6 +319,7 @@ class QuicTransport(Transport):
     def _accepted(self, id: int, native: _native.QuicConnection) -> None:
         connection = self._connections[id] = self._inbound[id] = QuicConnection(native, self)
         connection.certificate_der = self._identity["certificate"]
+        connection.is_pinned = self._listens_on_one_address
 
     def _connected(self, id: int, certificate: bytes | None) -> None:
         connection = self._connections[id]

@@ -4,7 +4,7 @@ use super::Connection;
 use crate::quic::route::ETHERNET_PAYLOAD;
 use crate::quic::Event;
 use quinn_proto::{ConnectionEvent, Transmit};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 /// Bytes that a peer must have sent before we follow it to another address. We then send one packet there, of up to
 /// 1500 bytes, before the peer has proven the address. Three times is what RFC 9000 allows (section 8). A peer that
@@ -69,6 +69,17 @@ impl Connection {
             self.events.push_back(Event::Moved { id: self.id() });
         }
         proven
+    }
+
+    /// Whether a packet to `ip` has reached a listener on all interfaces at another address than the last one.
+    pub fn is_new_local_ip(&self, ip: IpAddr) -> bool {
+        self.quic.local_ip().is_some() && ip != self.path.local.ip()
+    }
+
+    /// Lets a datagram leave from the address that the peer uses now. quinn knows only that of the first packet.
+    pub fn with_present_source(&self, mut transmit: Transmit) -> Transmit {
+        transmit.src_ip = transmit.src_ip.and(Some(self.path.local.ip()));
+        transmit
     }
 
     /// Whether the peer's transport parameters forbid moving.

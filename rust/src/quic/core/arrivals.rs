@@ -23,6 +23,7 @@ const LONG_HEADER: u8 = 0x80;
 struct Packet {
     event: ConnectionEvent,
     from: SocketAddr,
+    to: Option<IpAddr>,
     size: usize,
     is_on_current_socket: bool,
 }
@@ -87,6 +88,7 @@ impl Core {
                     let packet = Packet {
                         event,
                         from: meta.addr,
+                        to: meta.dst_ip,
                         size,
                         is_on_current_socket: current,
                     };
@@ -287,8 +289,12 @@ impl Core {
 fn take_packet(connection: &mut Connection, packet: Packet) -> bool {
     let mut proven = false;
     guarded(connection, |c| {
-        let before = c.path.unproven.then(|| c.frames_received());
+        let new_ip = packet.to.filter(|ip| c.is_new_local_ip(*ip));
+        let before = (c.path.unproven || new_ip.is_some()).then(|| c.frames_received());
         c.take(packet.event, packet.from, packet.size);
+        if let Some(ip) = new_ip.filter(|_| before != Some(c.frames_received())) {
+            c.path.local.set_ip(ip); // only a valid packet shows that the peer has moved there
+        }
         proven = c.note_path(packet.is_on_current_socket, before);
     });
     connection.unflushed = true;

@@ -101,6 +101,7 @@ fn transmit(
             if !connection.may_send(&transmit) {
                 continue;
             }
+            let transmit = connection.with_present_source(transmit);
             sent = true;
             if bulk && segments == 1 {
                 let data = std::mem::replace(packet, spare.pop().unwrap_or_default());

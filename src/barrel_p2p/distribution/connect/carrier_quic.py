@@ -144,6 +144,7 @@ class QuicCarrier(Carrier):
         fd = None if way.socket is None else way.socket.fileno()
         connection = await self._transport.dial(*way.address, timeout=self._options.setup_timeout_ms / 1000, fd=fd)
         connection.address = address
+        connection.is_pinned = way != Way(address)
         log.log(
             routine_level(name),
             "QUIC connection to %s at %s:%d: encrypted with TLS 1.3 after %.1f ms",

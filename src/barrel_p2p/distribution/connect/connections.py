@@ -271,10 +271,13 @@ class Connections(Driver):
         connection = channel.connection
         assert isinstance(connection, QuicConnection)
         try:
-            address = accepting.connection.peer_address[0], connection.peer_address[1]
-            await connection.migrate(FOLLOW_SECONDS, to=address)
-            connection.address = address
-            log.info("the connection to %s follows it to %s:%d", channel.name, *address, extra={"peer": channel.name})
+            # The peer can't know of our relay or socket. These stay for as long as they work.
+            if not (connection.is_pinned and await connection.probe(PROBE_SECONDS)):
+                address = accepting.connection.peer_address[0], connection.peer_address[1]
+                await connection.migrate(FOLLOW_SECONDS, to=address)
+                connection.address, connection.is_pinned = address, False
+                peer = channel.name
+                log.info("the connection to %s follows it to %s:%d", peer, *address, extra={"peer": peer})
             self._connections.pop(accepting.number, None)
             accepting.give_way()
         except (MigrationError, NotConnected):  # it has lost the connection, or listens on another port

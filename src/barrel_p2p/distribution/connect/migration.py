@@ -14,10 +14,12 @@ from dataclasses import dataclass
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
+from msgspec import Struct
+
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.carrier import Carrier
-from barrel_p2p.distribution.connect.connections import Connections
+from barrel_p2p.distribution.connect.connections import Connections, PeerListener
 from barrel_p2p.distribution.remote import own_answers
 from barrel_p2p.errors import (
     CallError,
@@ -30,7 +32,7 @@ from barrel_p2p.errors import (
 )
 from barrel_p2p.net.host_watch import HostWatch, has_address, source_address
 from barrel_p2p.net.quic_connection import QuicConnection
-from barrel_p2p.options import Address
+from barrel_p2p.options import Address, Way
 from barrel_p2p.process.call import call, reply
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.spawning import spawn
@@ -145,6 +147,11 @@ class Migration:
         finally:
             del self._moving[channel.name]
 
+    async def await_move(self, peer: Atom) -> None:
+        """Wait until the connection to a peer isn't moving, whatever the outcome."""
+        while (moving := self._moving.get(peer)) is not None:
+            await asyncio.wait([moving])
+
     async def _move(self, connection: QuicConnection, peer: Atom, timeout: float) -> None:
         address = connection.address or connection.peer_address
         before = connection.local_address
@@ -159,6 +166,7 @@ class Migration:
         way = next((way for way in ways if way.address == connection.peer_address), ways[0])
         fd = None if way.socket is None else way.socket.fileno()
         await connection.migrate(timeout, to=way.address, fd=fd)
+        connection.is_pinned = way != Way(address)
         log.info(
             "the connection to %s moved from %s:%d to %s:%d",
             peer,
@@ -197,8 +205,88 @@ class Migration:
         return channel
 
 
+class _Look(Struct):
+    """What the last look at this host has found for one connection.
+
+    Attributes:
+        source: The address from which the host sent to the peer. None: it had no route.
+        began_at_source: The connection began at the source of that time. A peer that has dialled another address of
+            this host, such as that of a service, has chosen it.
+        shown: The address that a peer which dialled us was told of, after ours had gone.
+    """
+
+    source: str | None
+    began_at_source: bool
+    shown: str | None = None
+
+
+class HostFollower(PeerListener):
+    """Moves connections when this host sends to their peers from another address.
+
+    A new or lost address concerns every connection. A change of the routes concerns only those whose path the routes
+    have chosen, and only if their source differs from that at the last look. So a move that fails isn't repeated for
+    each route of a busy host.
+    """
+
+    def __init__(self, migration: Migration) -> None:
+        self._migration = migration
+        self._connections = migration.connections
+        self._looks: WeakKeyDictionary[Channel, _Look] = WeakKeyDictionary()  # an entry ends with its channel
+
+    def peer_up(self, channel: Channel) -> None:
+        connection = quic(channel)
+        local = connection.local_address[0]
+        if connection.is_dialer:  # its socket has got the source of that time
+            self._looks[channel] = _Look(local, began_at_source=True)
+        else:
+            source = _source_of(connection)
+            self._looks[channel] = _Look(source, began_at_source=source == local)
+
+    def addresses_changed(self) -> None:
+        for channel in self._connections.channels.values():
+            connection, look = quic(channel), self._looks[channel]
+            source = _source_of(connection)
+            local = connection.local_address[0]
+            if source is None:
+                continue  # the next change may bring a way to the peer
+            if connection.is_dialer:
+                look.source = source
+                if source != local:
+                    spawn(self._move, channel)
+            elif channel.is_python and not has_address(local) and not (look.shown and has_address(look.shown)):
+                look.source = look.shown = source
+                self._connections.show_address(channel.name)
+
+    def routes_changed(self) -> None:
+        for channel in self._connections.channels.values():
+            connection, look = quic(channel), self._looks[channel]
+            if connection.is_pinned or not look.began_at_source:
+                continue
+            before, look.source = look.source, _source_of(connection)
+            if look.source in (None, before):
+                continue
+            if connection.is_dialer:
+                spawn(self._move, channel)
+            elif channel.is_python and look.source != connection.local_address[0]:
+                self._connections.show_address(channel.name)  # only the peer can move the connection
+
+    async def _move(self, channel: Channel) -> None:
+        connection = quic(channel)
+        await self._migration.await_move(channel.name)  # That move may have taken a route which is outdated now.
+        if connection.closed or _source_of(connection) in (None, connection.local_address[0]):
+            return
+        try:
+            await self._migration.move(channel, FOLLOW_SECONDS)
+        except (MigrationError, NotConnected, OSError) as error:
+            log.warning("the connection to %s did not follow the new address of this machine: %s", channel.name, error)
+
+
+def _source_of(connection: QuicConnection) -> str | None:
+    return source_address(connection.address or connection.peer_address)
+
+
 class MigrationServer(GenServer):
-    """Moves connections when this machine gets another address, and for the peers that we dialled.
+    """Moves connections when the addresses or routes of this host change, and for the peers that we dialled.
 
     Its registered name is ``barrel_p2p_paths``.
     """
@@ -208,32 +296,11 @@ class MigrationServer(GenServer):
     async def init(self, migration: Migration) -> None:
         self._migration = migration
         self._waiting: Counter[Atom] = Counter()
-        self._shown: WeakKeyDictionary[Channel, str] = WeakKeyDictionary()  # our address, as the dialer last heard
-        watch, task = HostWatch(self._host_changed), asyncio.current_task()
+        follower = HostFollower(migration)
+        migration.connections.listen(follower)
+        watch, task = HostWatch(follower.addresses_changed, follower.routes_changed), asyncio.current_task()
         assert task is not None
         task.add_done_callback(lambda _: watch.close())  # an exit signal would not call ``terminate``
-
-    def _host_changed(self) -> None:
-        """Move the connections that we dialled. Only the peer can move the others, so let it know our new address."""
-        connections = self._migration.connections
-        for channel in connections.channels.values():
-            connection = quic(channel)
-            source = source_address(connection.address or connection.peer_address)
-            known = self._shown.get(channel, connection.local_address[0])
-            if source is None:
-                continue  # the next change may bring a way to the peer
-            if connection.is_dialer:
-                if source != known:
-                    spawn(self._follow_host, channel)
-            elif channel.is_python and not has_address(known):
-                self._shown[channel] = source
-                connections.show_address(channel.name)
-
-    async def _follow_host(self, channel: Channel) -> None:
-        try:
-            await self._migration.move(channel, FOLLOW_SECONDS)
-        except (MigrationError, NotConnected, OSError) as error:
-            log.warning("the connection to %s did not follow the new address of this machine: %s", channel.name, error)
 
     async def handle_call(self, request: Any, from_: Any) -> Any:
         match request:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import struct
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Final, Protocol
 from weakref import WeakValueDictionary
 
@@ -14,9 +16,16 @@ from barrel_p2p.support.platform.machine import LINUX
 
 #: Ends the advice "choose a listen_port" for a port that this user may not bind.
 ALLOWED_PORTS: Final = "that Windows hasn't reserved" if sys.platform == "win32" else "of 1024 or more"
-# From linux/rtnetlink.h; Python names neither.
+# The groups of linux/rtnetlink.h; Python names none of them.
+_LINKS: Final = 0x1
 _IPV4_ADDRESSES: Final = 0x10
+_IPV4_ROUTES: Final = 0x40
+_IPV4_RULES: Final = 0x80
 _IPV6_ADDRESSES: Final = 0x100
+_IPV6_ROUTES: Final = 0x400
+_IPV6_RULES: Final = 0x40000
+# From linux/tcp.h. A Python that was built with old headers doesn't name it.
+_NOTSENT_LOWAT: Final = 25 if sys.platform == "linux" else getattr(socket, "TCP_NOTSENT_LOWAT", None)
 
 
 class Watcher(Protocol):
@@ -47,12 +56,39 @@ def error_text(error: OSError) -> str:
     return os.strerror(error.errno) if error.errno else str(error)
 
 
+def reset_at_close(connected: socket.socket, resets: bool) -> None:
+    """Choose whether closing a TCP socket resets its connection, or ends it in order."""
+    linger = struct.pack("HH" if sys.platform == "win32" else "ii", resets, 0)
+    with suppress(OSError):  # macOS refuses options once the connection is reset
+        connected.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
+
+
+def writable_only_when_sent(connected: socket.socket) -> None:
+    """Let a TCP socket count as writable only while it has no unsent bytes. Windows can't do that."""
+    if _NOTSENT_LOWAT is not None:
+        with suppress(OSError):
+            connected.setsockopt(socket.IPPROTO_TCP, _NOTSENT_LOWAT, 1)
+
+
 def address_reports() -> socket.socket | None:
     """Open a socket that gets data when this host gains or loses an address. None: the system has no such socket."""
+    return _reports(_IPV4_ADDRESSES | _IPV6_ADDRESSES)
+
+
+def route_reports() -> socket.socket | None:
+    """Open a socket that gets data when a route or a policy rule changes. None: the system has no such socket."""
+    # A link that goes down takes its routes of IPv4 along, and Linux reports only the link.
+    reports = _reports(_IPV4_ROUTES | _IPV6_ROUTES | _IPV4_RULES | _IPV6_RULES | _LINKS)
+    if reports is not None:  # One report tells enough, so the kernel may drop the rest of a burst.
+        reports.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 0)
+    return reports
+
+
+def _reports(groups: int) -> socket.socket | None:
     if sys.platform == "linux" and LINUX:
         reports = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0)
         try:
-            reports.bind((0, _IPV4_ADDRESSES | _IPV6_ADDRESSES))
+            reports.bind((0, groups))
         except OSError:
             reports.close()
             raise

@@ -67,6 +67,7 @@ class MovingConnection(FakeConnection, QuicConnection):
     peer_address = ("10.0.0.1", 9100)
 
     def __init__(self) -> None:
+        self.is_pinned = False
         super().__init__()
         self.address = None
         self.lost = asyncio.Event()
