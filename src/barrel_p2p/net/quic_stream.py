@@ -9,6 +9,8 @@ nodes with ``Feature.STREAM_RECEIPTS`` add two receipts:
 
 - The accepting node begins its half with the byte ``ACCEPTED``.
 - A node that stops reading without an error sends the code ``RECEIPT`` plus the number of bytes that have arrived.
+
+``stream_states.py`` has the states of both halves.
 """
 
 from __future__ import annotations
@@ -17,10 +19,11 @@ import asyncio
 import re
 from collections import deque
 from collections.abc import Callable
-from typing import Final
+from typing import Final, Protocol
 
-from barrel_p2p import _native
+from barrel_p2p._native import Waiter
 from barrel_p2p.errors import StreamClosed, StreamError, StreamLost, StreamRefused, StreamReset, StreamStopped
+from barrel_p2p.net.stream_states import INBOUND, OUTBOUND, SETTLED, UNDELIVERED, UNDER_WAY, Event, Inbound, Outbound
 from barrel_p2p.support.waiting import wait_until
 
 #: Reset code of a stream that nobody accepts (Erlang's).
@@ -28,6 +31,10 @@ REFUSED: Final = 0x100
 ACCEPTED: Final = b"\x06"
 #: Far from the codes that programs choose, with room for the size of any stream below QUIC's limit of 2**62.
 RECEIPT: Final = 0x2B5D_9E37_79B9_7F4A
+#: Reset code that comes after all bytes, and leaves them to the reader (``CUT`` of the extension).
+CUT: Final = RECEIPT - 1
+#: Reset code of a stream to an exposed server that takes no connection.
+SERVER_DOWN: Final = RECEIPT - 2
 #: Most bytes of one read. 1 MiB was no faster.
 READ_SIZE: Final = 256 << 10
 #: Bytes after which a reader lets other tasks run, even if more data waits. Chosen as two full reads.
@@ -38,50 +45,92 @@ HIGH_WATER: Final = 1 << 20
 WINDOW: Final = 8 << 20
 
 _NEWLINE: Final = re.compile(b"\n")  # Unlike ``bytes.find``, it also searches a memoryview.
-_FINISHED: Final = -1
-_GONE: Final = -2
+# Python 3.11 is slow to look up the member of an enum, and each read and write asks for these.
+_UNACCEPTED: Final = Inbound.UNACCEPTED
+_ENDED: Final = Inbound.ENDED
+_WRITING: Final = Outbound.OPEN
 
 Buffer = bytes | bytearray | memoryview
+
+#: What ``RawStream.read`` reports in place of the code of a reset.
+FINISHED: Final = -1
+GONE: Final = -2
+
+
+class RawStream(Protocol):
+    """What carries the bytes: the extension's ``QuicStream``, which documents the methods, or a local pipe."""
+
+    @property
+    def id(self) -> int: ...
+    def write(self, data: Buffer, /) -> int: ...
+    def read(self, most: int, /) -> tuple[bytes, int | None]: ...
+    def finish(self) -> None: ...
+    def cut(self) -> None: ...
+    def reset(self, code: int, /) -> None: ...
+    def stop(self, code: int, /) -> None: ...
+    def refuse(self) -> None: ...
 
 
 class ByteStream:
     """A stream as its connection sees it. Users get a ``streams.stream.Stream``.
+
+    Invariants:
+
+    1. ``_buffered`` is the size of ``_buffer``, and at most ``_received``.
+    2. Once ``_stop_code`` is set, the buffer stays empty, and ``_read_error`` is set. The peer's half is then stopped
+       as soon as it is accepted. Before, QUIC would drop the acceptance or the refusal.
+    3. ``_write_error`` is None until our half is settled. It is then set, unless QUIC has acknowledged the end.
+    4. Our half is ``ACKNOWLEDGED`` only while the peer's half is ``UNACCEPTED``.
+    5. Neither error is replaced, except by the program's own reset.
 
     Attributes:
         id: The number of the stream in QUIC.
         on_end: Functions to call once, when both directions or the connection have ended.
     """
 
-    def __init__(self, native: _native.QuicStream) -> None:
+    def __init__(self, native: RawStream) -> None:
         self.id: Final = native.id
         self.on_end: list[Callable[[], object]] = []
         self.peer = "its peer"  # for errors; a transport knows only addresses, so the user of the stream names the node
         self._native = native
-        self._has_receipts = self._awaits_acceptance = False
+        self._has_receipts = False
         # The peer's half:
-        self._receiving = True  # the extension may have more for us
+        self._inbound = Inbound.OPEN
         self._received = 0
         self._buffer: deque[bytes | memoryview] = deque()  # taken from the extension, but not yet by the program
         self._buffered = 0
         self._loan: object = None  # see ``keep_rest``
         self._read_ahead = 1  # QUIC shows an end or a reset only to a reader
-        self._read_error: StreamError | None = None
-        self._stop_code: int | None = None
-        self._reader: asyncio.Future[None] | None = None
+        self._read_error: StreamError | None = None  # what a read raises after the buffer
+        self._stop_code: int | None = None  # the program reads no more
+        self._reader: Waiter | None = None  # It resumes its task in the turn in which the packet arrives.
         self._unbroken = 0  # bytes read since other tasks could run
         # Our half:
-        self._closed = False  # by this side
+        self._outbound = Outbound.OPEN
         self._written = 0
-        self._congested = self._acknowledged = False
+        self._congested = False  # the queue is long, and ``writable`` follows
         self._write_error: StreamError | None = None
         self._has_reported_loss = False  # the program has had an error that says that our half has failed
         self._changed = asyncio.Event()
+
+    def _step(self, event: Event) -> None:
+        self._inbound = INBOUND[self._inbound].get(event, self._inbound)
+        self._outbound = OUTBOUND[self._outbound].get(event, self._outbound)
+
+    def ended_twin(self, error: StreamClosed) -> ByteStream:
+        """A stand-in for a program that has given this stream away. Its reads and writes raise ``error``."""
+        twin = ByteStream(self._native)
+        twin._step(Event.RESET)
+        twin._step(Event.INPUT_ENDED)
+        twin._read_error = twin._write_error = error
+        return twin
 
     # --- the beginning ----------------------------------------------------------------------------------------------
 
     def begin(self, tag: bytes, *, receipts: bool = False) -> None:
         """Send the tag of a stream that this node has opened."""
-        self._has_receipts = self._awaits_acceptance = receipts
+        self._has_receipts = receipts
+        self._inbound = Inbound.UNACCEPTED if receipts else Inbound.OPEN
         self._native.write(bytes((len(tag),)) + tag)
         self._update()
 
@@ -138,15 +187,18 @@ class ByteStream:
             if self._reader is not None and not self._reader.done():
                 raise StreamError("another task is reading this stream: only one may, or the bytes would get mixed up")
             has_more = self._fetch(min(most - self._buffered, READ_SIZE))
-            if self._buffered >= least or not (self._receiving or self._read_error):
+            if self._buffered >= least:
                 return
             if self._read_error is not None:
                 self._update()
-                self._has_reported_loss |= not isinstance(self._read_error, StreamClosed)
+                if not isinstance(self._read_error, StreamClosed):
+                    self._has_reported_loss = True
                 raise self._read_error
+            if self._inbound is _ENDED:
+                return
             if not has_more:
                 self._unbroken = 0
-                self._reader = asyncio.get_running_loop().create_future()
+                self._reader = Waiter(asyncio.get_running_loop())
                 await self._reader
 
     def _take(self, most: int) -> bytes:
@@ -159,38 +211,51 @@ class ByteStream:
             pieces.append(piece)
             most -= len(piece)
             self._buffered -= len(piece)
-        if not (self._receiving and self.writing):
+        if self._inbound is _ENDED or self._outbound is not _WRITING:
             self._update()
         return b"".join(pieces)
 
     def _fetch(self, size: int) -> bool:
         """Move bytes from the extension to the buffer. If it has none, return False, and ``readable`` follows."""
-        if size <= 0 or not self._receiving:
+        if size <= 0 or self._inbound is _ENDED:
             return False
-        data, end = self._native.read(size + self._awaits_acceptance)
-        self.arrived(data, end)
+        if self._inbound is _UNACCEPTED:
+            size += len(ACCEPTED)
+        data, end = self._native.read(size)
+        if data or end is not None:
+            self.arrived(data, end)
         return bool(data)
 
     def stop(self, code: int) -> None:
         """Read no more of the peer's half."""
-        if self._stop_code is None and (self._receiving or self._buffer):
+        if self._stop_code is None and (self._inbound is not _ENDED or self._buffer):
             self._stop_code = code
             self._buffer.clear()
             self._buffered = 0
             self._read_error = self._read_error or StreamClosed("this side has stopped reading the stream")
             self.readable()
 
+    @property
+    def is_input_lost(self) -> bool:
+        """True if the connection has ended before the peer's half."""
+        return isinstance(self._read_error, StreamLost)
+
     # --- writing ----------------------------------------------------------------------------------------------------
 
     @property
     def writing(self) -> bool:
         """True while our half is open."""
-        return not self._closed and self._write_error is None
+        return self._outbound is _WRITING
+
+    @property
+    def write_error(self) -> StreamError | None:
+        """What has ended our half, unless that was its own end."""
+        return self._write_error
 
     @property
     def flushing(self) -> bool:
         """True while the end of our half, or a full queue, waits for the peer."""
-        return (self._closed or self._congested) and not self._is_settled()
+        return self._outbound in UNDER_WAY or self.is_full
 
     @property
     def transferred(self) -> int:
@@ -200,20 +265,27 @@ class ByteStream:
     async def write(self, data: Buffer) -> None:
         """Queue bytes when there is room. Up to ``HIGH_WATER`` bytes are queued in one step, after the only wait."""
         view = data if type(data) is bytes else memoryview(data).cast("B")
-        step = len(view) + 1 if type(view) is bytes else HIGH_WATER  # only a mutable buffer is copied
-        for start in range(0, len(view) or 1, step):
+        if self._congested:
             await self.wait_for_room()
-            if not self.writing:
-                self._acknowledged &= self._closed or not view  # the peer misses these bytes
-                self._has_reported_loss |= self._write_error is not None
-                text = "this side of the stream is closed: nothing more can be written"
-                raise self._write_error or StreamClosed(text)
-            piece = view[start : start + step]
-            self._written += len(piece)
-            self._congested = self._native.write(piece) >= HIGH_WATER
-        if len(view) > HIGH_WATER:
+        if len(view) <= HIGH_WATER:
+            self._queue(view)
+            return
+        step = len(view) if type(view) is bytes else HIGH_WATER  # only a mutable buffer is copied
+        for start in range(0, len(view), step):
+            self._queue(view[start : start + step])
             await self.wait_for_room()
-            self._raise_loss()
+        self._raise_loss()
+
+    def _queue(self, piece: Buffer) -> None:
+        if self._outbound is not _WRITING:
+            if piece:
+                self._step(Event.WROTE_IN_VAIN)
+            if self._write_error is None:
+                raise StreamClosed("this side of the stream is closed: nothing more can be written")
+            self._has_reported_loss = True
+            raise self._write_error
+        self._written += len(piece)
+        self._congested = self._native.write(piece) >= HIGH_WATER
 
     @property
     def is_full(self) -> bool:
@@ -226,19 +298,28 @@ class ByteStream:
 
     def finish(self) -> None:
         """End our half after its queued data."""
-        if not self._closed:
-            self._closed = True
-            self._read_ahead = READ_SIZE  # so that a short answer that nobody reads doesn't keep the stream open
-            self._native.finish()
-            self._update()
+        self._close(self._native.finish)
+
+    def cut(self) -> None:
+        """End our half after its queued data, as incomplete. The peer reads the data, and then gets ``StreamReset``."""
+        self._close(self._native.cut)
+
+    def _close(self, send_end: Callable[[], None]) -> None:
+        if self.writing:
+            send_end()
+        self._step(Event.CLOSED)
+        # A short answer that nobody reads must not keep the stream open.
+        self._read_ahead = max(self._read_ahead, READ_SIZE)
+        self._update()
 
     async def acknowledged(self) -> None:
-        """Wait until our half is delivered. Raises the reason if it isn't."""
+        """Wait until our half is delivered, or the peer takes no more. Raises the reason if bytes are missing."""
         await wait_until(self._is_settled, self._changed)
         self._raise_loss()
 
     def _raise_loss(self) -> None:
-        if self._write_error is not None and not self._acknowledged:
+        if self._outbound in UNDELIVERED:
+            assert self._write_error is not None
             self._has_reported_loss = True
             raise self._write_error
 
@@ -263,12 +344,13 @@ class ByteStream:
 
     def reset(self, code: int) -> None:
         """End both halves at once, and drop their data."""
-        if not isinstance(self._write_error, StreamClosed) and not (self._closed and self._is_delivered()):
-            self._write_error, self._acknowledged = StreamClosed("this side has reset the stream"), False
+        if Event.RESET in OUTBOUND[self._outbound]:
+            self._step(Event.RESET)
+            self._write_error = StreamClosed("this side has reset the stream")
             self._native.reset(code)
-        self._closed = True
-        if self._receiving:
-            self._receiving, self._read_error = False, StreamClosed("this side has reset the stream")
+        if self._inbound is not _ENDED:
+            self._step(Event.INPUT_ENDED)
+            self._read_error = StreamClosed("this side has reset the stream")
             self._native.stop(code)
         self.stop(code)
         self.readable()
@@ -276,22 +358,20 @@ class ByteStream:
     @property
     def has_ended(self) -> bool:
         """True once QUIC has finished both halves. The buffer may still have bytes for the program."""
-        return not self._receiving and self._is_settled()
-
-    def _is_delivered(self) -> bool:
-        return self._acknowledged and not self._awaits_acceptance
+        return self._inbound is _ENDED and self._is_settled()
 
     def _is_settled(self) -> bool:
-        return self._write_error is not None or self._is_delivered()
+        return self._outbound in SETTLED
 
-    def _end_writing(self, error: StreamError, *, is_delivered: bool = False) -> None:
+    def _end_writing(self, error: StreamError, *, is_whole: bool = False) -> None:
         if not self._is_settled():
-            self._write_error, self._acknowledged = error, is_delivered
+            self._write_error = error
+            self._step(Event.ENDED_WHOLE if is_whole else Event.ENDED_SHORT)
 
     # --- reports of the connection ----------------------------------------------------------------------------------
 
     def readable(self) -> None:
-        if not self._wake_reader() or not self.writing or self._read_error:
+        if not self._wake_reader() or self._outbound is not _WRITING or self._read_error:
             self._update()
 
     def writable(self) -> None:
@@ -300,7 +380,9 @@ class ByteStream:
 
     def finished(self) -> None:
         self._update()  # a refusal may have come in the same packet
-        self._acknowledged |= self._write_error is None
+        self._step(Event.ACKNOWLEDGED)
+        if self._inbound is not _UNACCEPTED:
+            self._step(Event.ACCEPTED)
         self._update()
 
     def stopped(self, code: int) -> None:
@@ -313,33 +395,42 @@ class ByteStream:
             text = f"the peer has stopped reading the stream, code {code:#x}"
             if code == 0:
                 text = f"the stream's owner on {self.peer} has ended, or has stopped reading the stream"
-            error = StreamStopped(text, code)
-            self._end_writing(error, is_delivered=arrived == self._written)
+            elif code == SERVER_DOWN:
+                text = self._reset_text(code)
+            self._end_writing(StreamStopped(text, code), is_whole=arrived == self._written)
         self._update()
 
     def arrived(self, data: bytes, end: int | None) -> None:
         """Take bytes of the peer's half, and its end if it has one."""
         # If the connection is gone, its next reports bring the rest of the data and the reason.
-        if not self._receiving or (not data and end in (None, _GONE)):
+        if self._inbound is _ENDED or (not data and end in (None, GONE)):
             return
         if end == REFUSED:
             self._end_writing(_refused())
             self._native.reset(REFUSED)  # Erlang would take further bytes for a new stream
-        if self._awaits_acceptance:
-            self._awaits_acceptance, data = False, data[len(ACCEPTED) :]
+        if self._inbound is _UNACCEPTED:
+            data = data[len(ACCEPTED) :]
+            self._step(Event.ACCEPTED)
             self._changed.set()
         self._received += len(data)
         self._unbroken += len(data)
         if data and self._stop_code is None:
             self._buffer.append(data)
             self._buffered += len(data)
-        self._receiving = end is None
-        if end is not None and end != _FINISHED and self._read_error is None:
-            text = f"the peer reset the stream with code {end:#x}"
-            if end == 0:
-                text = f"the stream's owner on {self.peer} has ended, or has reset the stream. See the log of that node"
-            self._read_error = _refused() if end == REFUSED else StreamReset(text, end)
+        if end is not None:
+            self._step(Event.INPUT_ENDED)
+            if end != FINISHED and self._read_error is None:
+                self._read_error = _refused() if end == REFUSED else StreamReset(self._reset_text(end), end)
         self._wake_reader()
+
+    def _reset_text(self, code: int) -> str:
+        if code == 0:
+            return f"the stream's owner on {self.peer} has ended, or has reset the stream. See the log of that node"
+        if code == CUT:
+            return f"the program at the other end has reset its TCP connection to {self.peer}"
+        if code == SERVER_DOWN:
+            return f"{self.peer} can't connect to the server that it exposes. See the log of that node"
+        return f"the peer reset the stream with code {code:#x}"
 
     def keep_rest(self, data: bytes, end: int | None, loan: object) -> None:
         """Take what an ended connection left unread. It counts against ``max_unread_bytes`` while ``loan`` lives."""
@@ -348,9 +439,10 @@ class ByteStream:
 
     def lost(self, why: str) -> None:
         error = StreamLost(f"the connection of this stream to {self.peer} ended: {why}")
-        if self._receiving:
-            self._receiving, self._read_error = False, self._read_error or error
-        self._end_writing(error, is_delivered=not (self._written or self._awaits_acceptance))
+        self._end_writing(error, is_whole=not self._written and self._inbound is not _UNACCEPTED)
+        if self._inbound is not _ENDED:
+            self._step(Event.INPUT_ENDED)
+            self._read_error = self._read_error or error
         self.readable()
 
     def _wake_reader(self) -> bool:
@@ -367,9 +459,8 @@ class ByteStream:
             self._fetch(1 if self._stop_code else WINDOW)  # a receipt also counts unread bytes
         elif self._buffered >= self._read_ahead == WINDOW:
             self.stop(0)
-        # After STOP_SENDING, QUIC would drop the acceptance or the refusal.
-        if self._stop_code is not None and self._receiving and not self._awaits_acceptance:
-            self._receiving = False
+        if self._stop_code is not None and self._inbound is Inbound.OPEN:
+            self._step(Event.INPUT_ENDED)
             self._native.stop(self._stop_code or (RECEIPT + self._received if self._has_receipts else 0))
         if not self._buffer:
             self._loan = None
