@@ -159,17 +159,15 @@ async def a_stop_lets_handlers_and_data_finish(node, server):
         assert len(await download.read()) == 9 * MiB
 
 
-RULES = [
+RULES_OF_ONE_NODE = [
     a_complete_upload_ends_normally,
     an_incomplete_upload_raises,
     a_loss_is_raised_only_once,
     a_refused_tag_raises,
     a_block_does_not_wait_for_a_blocked_writer,
     a_cancelled_call_has_no_effect,
-    a_closed_stream_is_freed,
-    a_stop_lets_handlers_and_data_finish,
-    a_lost_upload_raises,
 ]
+RULES = [*RULES_OF_ONE_NODE, a_closed_stream_is_freed, a_stop_lets_handlers_and_data_finish, a_lost_upload_raises]
 
 
 @promise("streams", "delivery", "leaving", "cancellation", "freed", "stop")
@@ -182,6 +180,13 @@ async def test_over_quic(rule):
         if server.end:
             await getattr(cluster, server.end)(far)
         await checking
+
+
+@promise("streams", "delivery", "leaving", "cancellation")
+@pytest.mark.parametrize("rule", RULES_OF_ONE_NODE)
+async def test_within_one_node(rule):
+    async with LocalCluster(1) as cluster:
+        await rule(cluster.nodes[0], Server(cluster.nodes[0]))
 
 
 @pytest.mark.slow

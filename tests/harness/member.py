@@ -163,6 +163,22 @@ async def echo_stream(stream: Stream) -> None:
         await stream.write(chunk)
 
 
+def expose(tag: str, port: int) -> None:
+    node.streams.expose(tag, port, to=["*@*"])
+
+
+async def _forward(tag: str, peer: str, told: asyncio.Future[int]) -> None:
+    async with node.streams.forward(tag, peer) as port:
+        told.set_result(port)
+        await receive()
+
+
+async def forward(tag: str, peer: str) -> int:
+    told: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+    spawn(_forward, tag, peer, told)
+    return await told
+
+
 def open_map(name: str, options: dict[str, Any]) -> int:
     return len(node.maps.open(name, **options))
 

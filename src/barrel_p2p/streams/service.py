@@ -1,4 +1,4 @@
-"""``node.streams``: byte streams to other nodes, and the acceptors of streams that peers open.
+"""``node.streams``: byte streams to nodes, the acceptors of streams that peers open, and TCP ports over streams.
 
 On the wire, a stream begins with its tag, after one byte with the length of the tag. The bytes of the application
 follow. The other direction has no tag. A node without an acceptor for the tag resets the stream with code 0x100.
@@ -8,8 +8,11 @@ Nodes of this library also exchange receipts: see ``net/quic_stream.py``.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Coroutine, Mapping
+import socket
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
+from functools import partial
 from inspect import isawaitable
 from typing import Any, Final
 
@@ -19,14 +22,17 @@ from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import (
     BadTag,
     CallError,
+    ConfigError,
     Exit,
     NameTaken,
     NoProc,
+    NotConnected,
     NotSupported,
     RemoteError,
     StreamLost,
     StreamReset,
 )
+from barrel_p2p.net.local_stream import LocalStreams
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.net.quic_stream import ByteStream
 from barrel_p2p.process.api import self_pid
@@ -37,9 +43,12 @@ from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.process.time_slice import cooperative
+from barrel_p2p.streams.ports import Offer, Ports
+from barrel_p2p.streams.sockets import LOOPBACK, socket_pair
 from barrel_p2p.streams.stream import Stream
-from barrel_p2p.support.waiting import wait_until
-from barrel_p2p.term.node_name import validate_node_name
+from barrel_p2p.support.blocks import asynccontextmanager
+from barrel_p2p.support.waiting import raise_next_turn, wait_until
+from barrel_p2p.term.node_name import validate_node_name, validate_node_pattern
 from barrel_p2p.term.types import Atom, Pid
 
 log = logging.getLogger("barrel_p2p.streams")
@@ -52,6 +61,10 @@ RETRY_S: Final = 0.05  # after an Erlang node refused a stream too early; it loo
 DRAIN_S: Final = 20.0  # for streams when the node stops. An endless feed must not outlast Kubernetes' default of 30 s
 IDLE_S: Final = 5.0  # the same while no bytes move or wait; as for running calls
 POLL_S: Final = 0.01
+OPEN_S: Final = 10.0
+#: The Erlang library lets a peer open 100 streams, and the distribution takes 17 of them.
+ERLANG_STREAMS: Final = 83
+_NEEDS_QUIC: Final = 'streams need QUIC: this node speaks TCP; use proto_dist="barrel_p2p" on both nodes'
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +85,33 @@ class StreamStatistics:
         """For the library. Programs call ``node.streams.statistics``."""
         names = ("streams", "streams_refused", "preambles_crowded", "preambles_unfinished")
         return cls(*(stats.get(name, 0) for name in names))
+
+
+class _Run:
+    """What the streams of a node have for one run of it. It ends when the node has stopped."""
+
+    def __init__(self, kernel: Kernel) -> None:
+        self.runtime: Final = kernel.runtime
+        self.local: Final = LocalStreams(kernel.options.max_streams, kernel.options.max_unread_bytes)
+        self.ports: Final = Ports(kernel.runtime)
+        self.runtime.on_stopped[self._close] = None
+        if self.runtime.has_stopped:
+            self._close()
+
+    def _close(self) -> None:
+        self.local.close()
+        self.ports.close()
+
+
+@dataclass(frozen=True, slots=True)
+class _Exposed:
+    """The acceptor of an exposed server."""
+
+    offer: Offer
+    run: Callable[[], _Run]
+
+    async def __call__(self, stream: Stream) -> None:
+        await self.run().ports.serve(self.offer, stream.tag, stream._bytes)
 
 
 @loop_only("_runtime", but="list_acceptors statistics")
@@ -95,7 +135,9 @@ class Streams:
         self._installers = Installers()
         self._monitors: dict[bytes, Monitor] = {}
         self._open: dict[ByteStream, Stream | None] = {}  # None: this node has opened it
+        self._in_sockets: set[ByteStream] = set()  # those of ``_open`` that ``to_socket`` has taken
         self._handlers: set[Pid] = set()
+        self._last_run: _Run | None = None
         self._stopping: Runtime | None = None  # a node can start again, with a new runtime
 
     # --- accepting --------------------------------------------------------------------------------------------------
@@ -166,7 +208,7 @@ class Streams:
 
     # --- opening ----------------------------------------------------------------------------------------------------
 
-    async def open(self, tag: str | bytes, peer: str, timeout: float | None = 10.0) -> Stream:
+    async def open(self, tag: str | bytes, peer: str, timeout: float | None = OPEN_S) -> Stream:
         """Open a stream to a node, and connect to the node first if necessary. The current process owns the stream.
 
         ::
@@ -179,50 +221,65 @@ class Streams:
 
         Args:
             tag: Tells the peer what the stream is for, in 1 to 255 bytes.
-            peer: The name of the node.
+            peer: The name of the node. It may be this node.
             timeout: Seconds for the connection, and for the peer to allow one more stream.
 
         Raises:
             BadTag: The tag is empty, too long or reserved.
             NotConnected: No connection to the peer could be made.
-            NotSupported: The peer is this node, or the node doesn't speak QUIC.
-            TimeoutError: The connection wasn't ready, or the peer allowed no further stream, within ``timeout``.
+            NotSupported: This node doesn't speak QUIC.
+            TimeoutError: The connection wasn't ready, or ``max_streams`` allowed no further stream, within ``timeout``.
         """
         key = _tag(tag)
         name = validate_node_name(peer)
-        kernel = self._kernel()
-        if name == kernel.name:
-            raise NotSupported("a stream leads to another node; processes of one node have queues and pipes")
-        channel = None
-        try:
-            async with kernel.timeout(timeout):
-                channel = await kernel.connections.connect(name)
-                opened = await (_open if channel.is_python else _open_to_erlang)(kernel, channel, key)
-        except TimeoutError:
-            why = (
-                "the connection isn't ready"
-                if channel is None
-                else "the peer doesn't answer, or has reached its limit of about 200 open streams. Close some"
-            )
-            raise TimeoutError(f"no stream to {name} was opened within {timeout} s: {why}") from None
-        stream = Stream(opened, kernel.runtime, key, name)
-        self._track(opened, None)
+        runtime = self._kernel().runtime
+        stream = Stream(await self._open_bytes(key, name, timeout), runtime, key, name, self._make_socket)
         owner = current.get()
-        if owner is not None and owner.runtime is kernel.runtime:
+        if owner is not None and owner.runtime is runtime:
             stream.own(owner)
         return stream
 
+    async def _open_bytes(self, key: bytes, name: Atom, timeout: float | None) -> ByteStream:
+        kernel = self._kernel()
+        channel = None
+        try:
+            async with kernel.timeout(timeout):
+                if name == kernel.name:
+                    opened = await self._open_locally(kernel, key)
+                else:
+                    channel = await kernel.connections.connect(name)
+                    opened = await (_open if channel.is_python else _open_to_erlang)(kernel, channel, key)
+        except TimeoutError:
+            why = _why_none_opens(kernel, name, channel)
+            raise TimeoutError(f"no stream to {name} was opened within {timeout} s: {why}") from None
+        opened.peer = name
+        self._track(opened, None)
+        return opened
+
+    async def _open_locally(self, kernel: Kernel, key: bytes) -> ByteStream:
+        if kernel.options.over_tcp:  # A program must not work only while a pool chooses this node.
+            raise NotSupported(_NEEDS_QUIC)
+        opened, accepted = await self._run().local.open(key)
+        self._accept(kernel.name, accepted, key, receipts=True)
+        return opened
+
     def _opened(self, channel: Channel, opened: ByteStream, tag: bytes) -> None:
         """A peer has opened a stream."""
-        peer = channel.name
+        self._accept(channel.name, opened, tag, receipts=channel.understands(Feature.STREAM_RECEIPTS))
+
+    def _accept(self, peer: Atom, opened: ByteStream, tag: bytes, *, receipts: bool) -> None:
         acceptor = self._acceptors.get(tag)
         runtime = self._kernel().runtime
         if acceptor is None or runtime is self._stopping:
             log.debug("%s opened a stream with the tag %r, which nobody accepts", peer, tag, extra={"peer": peer})
             opened.refuse()
             return
-        opened.accept(receipts=channel.understands(Feature.STREAM_RECEIPTS))
-        stream = Stream(opened, runtime, tag, peer)
+        if isinstance(acceptor, _Exposed) and not acceptor.offer.admits(peer):
+            self._run().ports.note_refusal(acceptor.offer, tag, peer)
+            opened.refuse()
+            return
+        opened.accept(receipts=receipts)
+        stream = Stream(opened, runtime, tag, peer, self._make_socket)
         self._track(opened, stream)
         if isinstance(acceptor, Pid):
             process = runtime.find(acceptor)
@@ -236,6 +293,87 @@ class Streams:
             self._handlers.add(pid := process.pid)
             runtime.watch(pid, lambda _: self._handlers.discard(pid))
 
+    # --- ports and sockets ------------------------------------------------------------------------------------------
+
+    def expose(self, tag: str | bytes, port: int, *, host: str = LOOPBACK, to: Sequence[str]) -> None:
+        """Let some nodes reach a TCP server through this node. ``unregister_acceptor`` ends the offer.
+
+        >>> node.streams.expose("postgres", 5432, to=["web@10.0.0.1"])
+
+        Each stream with the tag becomes a connection to the server. The server takes it for a client on this machine,
+        so don't let the server trust such clients without a password.
+
+        Args:
+            tag: The name of the offer, as for ``register_acceptor``. A peer never chooses an address.
+            port: The TCP port of the server.
+            host: Its IP address or host name.
+            to: The nodes and clients that may use the server. Each part of ``name@host`` may be ``*``, as in the option
+                ``admin_nodes``. Others get ``StreamRefused``.
+
+        Raises:
+            ConfigError: ``port``, ``host`` or ``to`` is invalid. The other errors are those of ``register_acceptor``.
+        """
+        _check_address(host, port, lowest_port=1)
+        if isinstance(to, (str, bytes)) or not isinstance(to, Iterable):  # each letter would be taken for a node
+            raise ConfigError(f"`to` must be a list of node names, such as ['web@*'], not {to!r}")
+        offer = Offer(host, port, tuple(validate_node_pattern(pattern) for pattern in to))
+        self.register_acceptor(tag, _Exposed(offer, self._run))
+
+    def forward(
+        self, tag: str | bytes, peer: str, port: int = 0, *, host: str = LOOPBACK
+    ) -> AbstractAsyncContextManager[int]:
+        """Listen on a TCP port during a block, and carry each connection to a node as a stream.
+
+        ::
+
+            async with node.streams.forward("postgres", "db@10.0.0.2") as port:
+                database = await asyncpg.connect(host="127.0.0.1", port=port)
+
+        Whoever reaches the port acts in the name of this node. The peer needn't run yet. A connection that can't be
+        carried is reset, and the node logs why. After the block, open connections get a second to end, and are then
+        reset. If the block raises or the node stops, they are reset at once.
+
+        Args:
+            tag: What the peer has passed to ``expose`` or ``register_acceptor``.
+            peer: The name of the node.
+            port: The port to listen on. Default: a free one. The block gets its number.
+            host: The address to listen on. Default: only this machine can connect.
+
+        Raises:
+            BadTag: The tag is empty, too long or reserved.
+            ConfigError: ``peer``, ``port`` or ``host`` is invalid.
+            NotConnected: This node has stopped.
+            NotSupported: This node doesn't speak QUIC.
+            OSError: The port is in use, or this machine lacks the address.
+        """
+        _check_address(host, port, lowest_port=0)
+        return self._forward(_tag(tag), validate_node_name(peer), host, port)
+
+    @asynccontextmanager
+    async def _forward(self, key: bytes, name: Atom, host: str, port: int) -> AsyncIterator[int]:
+        kernel = self._kernel()
+        if kernel.options.over_tcp:
+            raise NotSupported(_NEEDS_QUIC)
+        if kernel.runtime.has_stopped:
+            await raise_next_turn(NotConnected(f"{kernel.name} has stopped, so it forwards no port"))
+        open_stream = partial(self._open_bytes, key, name, OPEN_S)
+        async with self._run().ports.forward(open_stream, key, name, host, port) as listening:
+            yield listening
+
+    def _make_socket(self, opened: ByteStream, tag: bytes) -> socket.socket:
+        ours, theirs = socket_pair()
+        self._run().ports.attach(opened, tag, ours)
+        if not opened.has_ended:
+            self._in_sockets.add(opened)
+            opened.on_end.append(lambda: self._in_sockets.remove(opened))
+        return theirs
+
+    def _run(self) -> _Run:
+        kernel = self._kernel()
+        if self._last_run is None or self._last_run.runtime is not kernel.runtime:
+            self._last_run = _Run(kernel)
+        return self._last_run
+
     # --- stopping ---------------------------------------------------------------------------------------------------
 
     def _track(self, opened: ByteStream, accepted: Stream | None) -> None:
@@ -244,7 +382,7 @@ class Streams:
             opened.on_end.append(lambda: self._open.pop(opened))
 
     async def _drain(self) -> None:
-        """Refuse new streams. Wait for the handlers, for the streams of peers, and for the data of closed streams."""
+        """Refuse new streams. Wait for the handlers, the streams of peers and sockets, and the closed streams' data."""
         kernel, caller = self._kernel(), current.get()
         self._stopping = kernel.runtime
         me = caller and caller.pid  # the process that stops the node would wait for itself
@@ -253,7 +391,9 @@ class Streams:
             return {
                 opened: opened.transferred
                 for opened, accepted in self._open.items()
-                if (opened.flushing and not opened.writing) or (accepted and accepted.owner != me)
+                if (opened.flushing and not opened.writing)
+                or (accepted and accepted.owner != me)
+                or opened in self._in_sockets
             }
 
         before = awaited()
@@ -273,11 +413,38 @@ async def _serve(handler: Handler, stream: Stream) -> None:
         if not isawaitable(handled):
             raise TypeError(f"an acceptor of streams must be an async def, which {handler!r} is not")
         await handled
-    except (StreamReset, StreamLost) as error:  # the peer or the network caused it, not the handler
-        log.info("the stream %r of %s ended early: %s", stream.tag, stream.peer, error, extra={"peer": stream.peer})
+    except (StreamReset, StreamLost, ExceptionGroup) as error:
+        causes = _leaves_of(error)
+        if not all(isinstance(cause, (StreamReset, StreamLost)) for cause in causes):
+            raise
+        # The peer or the network caused it, not the handler.
+        log.info("the stream %r of %s ended early: %s", stream.tag, stream.peer, causes[0], extra={"peer": stream.peer})
         raise Exit((SHUTDOWN, Atom("stream"))) from None
     if stream.owner == self_pid():  # it wasn't given to another process
         stream.leave()
+
+
+def _leaves_of(error: BaseException) -> list[BaseException]:
+    """The exceptions in a group and its subgroups, such as those of a ``TaskGroup``, or the exception itself."""
+    if isinstance(error, BaseExceptionGroup):
+        return [leaf for inner in error.exceptions for leaf in _leaves_of(inner)]
+    return [error]
+
+
+def _why_none_opens(kernel: Kernel, name: Atom, channel: Channel | None) -> str:
+    if name == kernel.name:
+        return f"it has {kernel.options.max_streams} open streams to itself. Close some, or raise max_streams"
+    if channel is None:
+        return "the connection isn't ready"
+    if not channel.is_python:
+        return (
+            f"the peer doesn't answer, or has reached its limit. An Erlang node allows {ERLANG_STREAMS} streams, and "
+            "each reset takes one place until the connection ends. Close some streams, or disconnect"
+        )
+    return (
+        f"the peer doesn't answer, or has reached its limit of about {_quic(channel).max_streams} open streams. "
+        "Close some, or raise max_streams on both nodes"
+    )
 
 
 async def _open(kernel: Kernel, channel: Channel, key: bytes) -> ByteStream:
@@ -313,8 +480,15 @@ async def _open_to_erlang(kernel: Kernel, channel: Channel, key: bytes) -> ByteS
 def _quic(channel: Channel) -> QuicConnection:
     connection = channel.connection
     if not isinstance(connection, QuicConnection):
-        raise NotSupported('streams need QUIC: this node speaks TCP; use proto_dist="barrel_p2p" on both nodes')
+        raise NotSupported(_NEEDS_QUIC)
     return connection
+
+
+def _check_address(host: str, port: int, *, lowest_port: int) -> None:
+    if not (isinstance(host, str) and host):
+        raise ConfigError(f"host must be an IP address or a host name, such as '127.0.0.1', not {host!r}")
+    if isinstance(port, bool) or not (isinstance(port, int) and lowest_port <= port <= 65535):
+        raise ConfigError(f"port must be a whole number from {lowest_port} to 65535, not {port!r}")
 
 
 def _tag(tag: str | bytes) -> bytes:

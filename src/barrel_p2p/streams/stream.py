@@ -1,9 +1,10 @@
-"""``Stream``: a byte stream to a process on another node."""
+"""``Stream``: a byte stream between two processes."""
 
 from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import sys
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
@@ -24,10 +25,12 @@ from barrel_p2p.term.types import Atom, Pid
 FILE_PIECE: Final = 1 << 20
 LINE_LIMIT: Final = 64 << 10  # as in asyncio
 
+MakeSocket = Callable[[ByteStream, bytes], socket.socket]
+
 
 @loop_only("_runtime")
 class Stream:
-    """A byte stream to a process on another node, in both directions.
+    """A byte stream to a process on another node, or on this one, in both directions.
 
     ::
 
@@ -42,10 +45,15 @@ class Stream:
     read loses no bytes.
     """
 
-    __slots__ = ("_bytes", "_monitor", "_runtime", "_time_slice", "_writers", "id", "owner", "peer", "tag")
+    __slots__ = (
+        "_bytes", "_make_socket", "_monitor", "_runtime", "_time_slice", "_tunnelled", "_writers",
+        "id", "owner", "peer", "tag",
+    )  # fmt: skip
 
-    def __init__(self, stream: ByteStream, runtime: Runtime, tag: bytes, peer: Atom) -> None:
+    def __init__(self, stream: ByteStream, runtime: Runtime, tag: bytes, peer: Atom, make_socket: MakeSocket) -> None:
         self._bytes = stream
+        self._tunnelled: ByteStream | None = None  # after ``to_socket``, when ``_bytes`` only raises errors
+        self._make_socket = make_socket
         self._runtime = runtime
         self._time_slice = runtime.time_slice
         self._writers = Writers(runtime.time_slice)
@@ -217,7 +225,7 @@ class Stream:
         Args:
             code: An error code for the peer's application, from 0 to 2**62 - 1.
         """
-        self._bytes.reset(_checked(code))
+        (self._tunnelled or self._bytes).reset(_checked(code))
 
     def stop(self, code: int = 0) -> None:
         """Stop reading. The peer's writes raise ``StreamStopped``. We can still write. Idempotent.
@@ -267,6 +275,31 @@ class Stream:
         if process is None:
             raise StreamClosed(f"{pid!r} is no live process of this node, so it can't own the stream")
         self.own(process)
+
+    def to_socket(self) -> socket.socket:
+        """Turn the stream into a connected socket, for a library that takes ``sock=``.
+
+        >>> reader, writer = await asyncio.open_connection(sock=stream.to_socket())
+
+        Use only the socket from now on, and close it. The stream has no owner any more, so its handler may return, and
+        its block may end. ``reset`` still works. A stream that breaks resets its socket.
+
+        Returns:
+            One end of a TCP connection within this OS process. No port stays open for it. The socket is blocking, and
+            the node's event loop serves its other end. So block on it only in another thread.
+
+        Raises:
+            StreamClosed: The stream is a socket already.
+            OSError: This OS process may open no more sockets. The stream stays as it was.
+        """
+        given_away = StreamClosed("this stream has been turned into a socket: use that socket")
+        if self._tunnelled is not None:
+            raise given_away
+        connected = self._make_socket(self._bytes, self.tag)
+        self._forget_owner()
+        self.owner = None
+        self._tunnelled, self._bytes = self._bytes, self._bytes.ended_twin(given_away)
+        return connected
 
     def own(self, process: Process) -> None:
         """For the library: make a process the owner, whose end also ends the stream."""

@@ -115,21 +115,26 @@ def check(sender, receiver, acknowledged):
 
 
 @pytest.mark.timeout(120 + len(SEEDS))
-async def test_random_programs_get_the_guarantees(tmp_path, monkeypatch):
+@pytest.mark.parametrize("is_local", [False, True], ids=["two nodes", "one node"])
+async def test_random_programs_get_the_guarantees(tmp_path, monkeypatch, is_local):
     acknowledged = []  # by QUIC, with their end
+    note_finish = ByteStream.finished
 
     def finished(stream):
         acknowledged.append(stream)
-        ByteStream.finished(stream)
+        note_finish(stream)
 
+    monkeypatch.setattr(ByteStream, "finished", finished)
     monkeypatch.setitem(quic_connection.REPORTS, _native.STREAM_FINISHED, quic_connection._to_stream(finished))
     async with new_cluster(tmp_path, limit=100 + len(SEEDS)) as cluster:
         alice, bob = await cluster.node("alice"), await cluster.node("bob")
+        await alice.connect(bob.name)
+        opener = bob if is_local else alice
         bob.streams.register_acceptor("random", self_pid())
-        for seed in SEEDS:
+        for seed in SEEDS[: len(SEEDS) // 2] if is_local else SEEDS:
             print("seed", seed)
             near, far = (End(Random(f"{seed} {bit}"), is_patient=bool(seed & bit)) for bit in (1, 2))
-            running = asyncio.create_task(near.run(await alice.streams.open("random", bob.name)))
+            running = asyncio.create_task(near.run(await opener.streams.open("random", bob.name)))
             _, accepted, _, _ = await receive()
             await asyncio.gather(running, far.run(accepted))
             check(near, far, acknowledged)

@@ -272,6 +272,11 @@ async def test_over_tcp_there_are_no_streams_and_the_error_says_so(cluster: Clus
     with pytest.raises(NotSupported, match="QUIC"):
         await alice.streams.open("echo", BOB)
     with pytest.raises(NotSupported, match="QUIC"):
+        await alice.streams.open("echo", alice.name)
+    with pytest.raises(NotSupported, match="QUIC"):
+        async with alice.streams.forward("echo", BOB):
+            pass
+    with pytest.raises(NotSupported, match="QUIC"):
         await alice.migrate_peer(BOB)
     with pytest.raises(NotSupported, match="QUIC"):
         bob.path_stats(alice.name)
@@ -411,6 +416,39 @@ async def test_a_handler_may_give_its_stream_away_and_a_reset_by_the_peer_is_no_
     other.reset(3)
     await until(lambda: bob.streams.statistics()[alice.name].open == 1, 5)
     assert warnings_in(caplog) == []
+
+
+@pytest.mark.parametrize("has_bug", [False, True])
+async def test_a_group_of_errors_is_a_crash_only_if_one_of_them_is(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture, has_bug: bool
+) -> None:
+    alice, bob = await two(cluster)
+    handlers: list[Pid] = []
+
+    async def read(stream: Stream) -> None:
+        async with asyncio.TaskGroup() as nested:
+            nested.create_task(stream.read())
+
+    async def clean_up() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            if has_bug:
+                raise KeyError("a bug")
+
+    async def copy(stream: Stream) -> None:
+        handlers.append(self_pid())
+        await stream.write(b"x")
+        async with asyncio.TaskGroup() as group:
+            group.create_task(clean_up())
+            group.create_task(read(stream))
+
+    bob.streams.register_acceptor("copy", copy)
+    stream = await alice.streams.open("copy", BOB)
+    await stream.read(1)
+    stream.reset()
+    await until(lambda: runtime_of(bob).find(handlers[0]) is None)
+    assert len(warnings_in(caplog)) == has_bug
 
 
 async def test_a_block_that_raises_resets(cluster: Cluster) -> None:

@@ -25,6 +25,7 @@ from barrel_p2p import (
     NotConnected,
     Refused,
     StartError,
+    StreamError,
     Supervisor,
     global_,
     via,
@@ -415,7 +416,19 @@ async def upload(stream):
     await talk(stream)
 
 
+async def visit(port):
+    with suppress(ConnectionError):  # A stop closes the port, and resets its connections.
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        try:
+            writer.write(b"hello\n")
+            await reader.readline()
+        finally:
+            writer.close()
+
+
 STREAMS = [
+    real("Streams.open, own node", lambda b: within(b.node.streams.open("echo", b.node.name), talk), StreamError),
+    real("Streams.forward", lambda b: within(b.node.streams.forward("echo", b.peer), visit), NotConnected),
     real("Streams.open", lambda b: within(b.node.streams.open("echo", b.peer), talk), NotConnected),
     real("Stream.send_file", lambda b: within(b.node.streams.open("echo", b.peer), upload), NotConnected),
 ]
