@@ -89,6 +89,7 @@ nav:
           - Join an Erlang or Elixir cluster: how-to/erlang-cluster.md
           - Call a cluster from a web server: how-to/web.md
           - Send files over byte streams: how-to/streams.md
+          - Reach a TCP server through the cluster: how-to/ports.md
           - Move a connection to another path: how-to/migration.md
       - Build:
           - Develop locally: how-to/develop.md

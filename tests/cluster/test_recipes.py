@@ -33,6 +33,7 @@ ELSEWHERE = [
     ("how-to/observe.md", "def metrics_of"),  # test_workers.py
     ("how-to/observe.md", "around_calls"),  # test_other_libraries.py
     ("reference/gen_server.md", "class Mailer"),
+    ("how-to/ports.md", "cluster_secret_file"),  # streams/test_real_programs.py
     ("how-to/serve-a-model.md", ""),  # test_embeddings.py
     ("how-to/test-a-cluster.md", "# test_"),  # testing/test_pytest_plugin.py
     ("how-to/web.md", "# web.py"),  # test_examples.py

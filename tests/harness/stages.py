@@ -33,6 +33,7 @@ FOLDERS = {
 EXCEPTIONS = {
     TESTS / "property" / "test_tls_carrier.py": "cpu_bound",  # its nodes have real sockets and timeouts
     TESTS / "cluster" / "node" / "test_web_server_stop.py": "newest_python",  # that Python has no FastAPI or uvicorn
+    TESTS / "cluster" / "streams" / "test_real_programs.py": "portable",  # PostgreSQL and namespaces need Linux
     TESTS / "cluster" / "entities" / "test_rolling_update.py": "portable",  # the harness of tests/upgrade needs Unix
 }
 SLOW_FILE = re.compile(rb"^pytestmark = .*mark\.slow\b", re.MULTILINE)
