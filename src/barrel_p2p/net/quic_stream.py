@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections import deque
 from collections.abc import Callable
 from typing import Final, Protocol
 
@@ -88,6 +87,13 @@ class ByteStream:
         on_end: Functions to call once, when both directions or the connection have ended.
     """
 
+    # A node may hold tens of thousands of idle streams. So these have no dict, no deque, and no event until one waits.
+    __slots__ = (
+        "_buffer", "_buffered", "_changed", "_congested", "_has_receipts", "_has_reported_loss", "_inbound", "_loan",
+        "_native", "_outbound", "_read_ahead", "_read_error", "_reader", "_received", "_stop_code", "_unbroken",
+        "_write_error", "_written", "id", "on_end", "peer",
+    )  # fmt: skip
+
     def __init__(self, native: RawStream) -> None:
         self.id: Final = native.id
         self.on_end: list[Callable[[], object]] = []
@@ -97,7 +103,7 @@ class ByteStream:
         # The peer's half:
         self._inbound = Inbound.OPEN
         self._received = 0
-        self._buffer: deque[bytes | memoryview] = deque()  # taken from the extension, but not yet by the program
+        self._buffer: list[bytes | memoryview] = []  # taken from the extension, but not yet by the program
         self._buffered = 0
         self._loan: object = None  # see ``keep_rest``
         self._read_ahead = 1  # QUIC shows an end or a reset only to a reader
@@ -111,7 +117,7 @@ class ByteStream:
         self._congested = False  # the queue is long, and ``writable`` follows
         self._write_error: StreamError | None = None
         self._has_reported_loss = False  # the program has had an error that says that our half has failed
-        self._changed = asyncio.Event()
+        self._changed: asyncio.Event | None = None
 
     def _step(self, event: Event) -> None:
         self._inbound = INBOUND[self._inbound].get(event, self._inbound)
@@ -202,18 +208,26 @@ class ByteStream:
                 await self._reader
 
     def _take(self, most: int) -> bytes:
-        pieces = []
-        while self._buffer and most:
-            piece = self._buffer.popleft()
-            if len(piece) > most:
-                self._buffer.appendleft(memoryview(piece)[most:])
-                piece = piece[:most]
-            pieces.append(piece)
-            most -= len(piece)
-            self._buffered -= len(piece)
+        if self._buffered <= most:
+            pieces, self._buffer = self._buffer, []
+        else:
+            pieces = self._split_off(most)
+        data = b"".join(pieces)
+        self._buffered -= len(data)
         if self._inbound is _ENDED or self._outbound is not _WRITING:
             self._update()
-        return b"".join(pieces)
+        return data
+
+    def _split_off(self, size: int) -> list[bytes | memoryview]:
+        """Remove the first bytes from a buffer that has more than ``size``."""
+        whole = 0
+        while len(self._buffer[whole]) <= size:
+            size -= len(self._buffer[whole])
+            whole += 1
+        divided = memoryview(self._buffer[whole])
+        pieces = [*self._buffer[:whole], divided[:size]]
+        self._buffer[: whole + 1] = [divided[size:]]
+        return pieces
 
     def _fetch(self, size: int) -> bool:
         """Move bytes from the extension to the buffer. If it has none, return False, and ``readable`` follows."""
@@ -294,7 +308,7 @@ class ByteStream:
 
     async def wait_for_room(self) -> None:
         if self._congested:
-            await wait_until(lambda: not self.is_full, self._changed)
+            await self._wait_until(lambda: not self.is_full)
 
     def finish(self) -> None:
         """End our half after its queued data."""
@@ -314,7 +328,7 @@ class ByteStream:
 
     async def acknowledged(self) -> None:
         """Wait until our half is delivered, or the peer takes no more. Raises the reason if bytes are missing."""
-        await wait_until(self._is_settled, self._changed)
+        await self._wait_until(self._is_settled)
         self._raise_loss()
 
     def _raise_loss(self) -> None:
@@ -338,7 +352,7 @@ class ByteStream:
             return
         if isinstance(error, StreamClosed):  # the program has reset the stream itself
             return
-        await wait_until(self._is_settled, self._changed)
+        await self._wait_until(self._is_settled)
         if not self._has_reported_loss:
             self._raise_loss()
 
@@ -360,6 +374,15 @@ class ByteStream:
         """True once QUIC has finished both halves. The buffer may still have bytes for the program."""
         return self._inbound is _ENDED and self._is_settled()
 
+    async def _wait_until(self, condition: Callable[[], bool]) -> None:
+        if not condition():
+            self._changed = self._changed or asyncio.Event()
+            await wait_until(condition, self._changed)
+
+    def _wake_writers(self) -> None:
+        if self._changed is not None:
+            self._changed.set()
+
     def _is_settled(self) -> bool:
         return self._outbound in SETTLED
 
@@ -376,7 +399,7 @@ class ByteStream:
 
     def writable(self) -> None:
         self._congested = False
-        self._changed.set()
+        self._wake_writers()
 
     def finished(self) -> None:
         self._update()  # a refusal may have come in the same packet
@@ -411,7 +434,7 @@ class ByteStream:
         if self._inbound is _UNACCEPTED:
             data = data[len(ACCEPTED) :]
             self._step(Event.ACCEPTED)
-            self._changed.set()
+            self._wake_writers()
         self._received += len(data)
         self._unbroken += len(data)
         if data and self._stop_code is None:
@@ -464,7 +487,7 @@ class ByteStream:
             self._native.stop(self._stop_code or (RECEIPT + self._received if self._has_receipts else 0))
         if not self._buffer:
             self._loan = None
-        self._changed.set()
+        self._wake_writers()
         while self.on_end and self.has_ended:
             self.on_end.pop()()
 
