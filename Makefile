@@ -211,6 +211,9 @@ bench-quick: optimized erlang  ## A short run beside the rivals that are install
 bench-peers: optimized $(VENV)/.python3.13  ## Calls, messages and failure detection beside zenoh, Pulsing, casty and xoscar (some four minutes; needs micromamba)
 	PYTHONPATH=src $(VENV)/python3.13/bin/python -m benchmarks peers
 
+bench-streams: optimized  ## Byte streams beside TLS, and a forwarded port beside ssh -L if sshd is installed (as root, under three minutes)
+	$(BIN)/python -m benchmarks streams
+
 bench-pool: optimized bench-rivals  ## Calls to a pool of three workers beside gRPC and NATS, also under load (some seven minutes)
 	$(BIN)/python -m benchmarks pool
 

@@ -7,6 +7,7 @@ from typing import Final
 
 BENCHMARKS: Final = {
     "messages": ("messages.run", "messages and calls beside Erlang/OTP, between hosts and on loopback"),
+    "streams": ("streams.run", "byte streams beside TLS streams, and a forwarded port beside ssh -L"),
     "peers": ("peers.run", "calls, messages and failure detection beside zenoh, Pulsing, casty and xoscar"),
     "pool": ("pool", "calls to a pool of workers beside gRPC and NATS"),
     "payloads": ("payloads.run", "calls with records beside pickle, msgspec and gRPC"),

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from benchmarks.messages.plan import ROWS, TITLES, Target
 from benchmarks.peers import plan as peers_plan
+from benchmarks.streams import plan as streams_plan
 from benchmarks.support.figures import markdown, named, show, spread
 from benchmarks.threads import plan as threads_plan
 
@@ -111,6 +112,7 @@ def text(results: Path = RESULTS) -> str:
         "hosts": ("Messages between hosts", messages),
         "jumbo": ("Large messages with jumbo frames", messages),
         "loopback": ("Messages on loopback", messages),
+        "streams": ("Byte streams and forwarded ports", streams),
         "pool": ("Pools", pool),
         "payloads": ("Records and arrays", lambda _: "These figures have [their own page](payloads.md)."),
         "tables": ("Maps, the registry and broadcasts", tables),
@@ -363,6 +365,22 @@ def _runs_of_overload(document: Document) -> list[Document]:
 def group_send(document: Document) -> str:
     titles = {row["channels"]: f"to a group of {row['channels']} channels" for row in document["rows"]}
     return _by_system("messages per second", document["rows"], "channels", titles, LAYERS)
+
+
+def streams(document: Document) -> str:
+    medians = _medians(document)
+    parts = [f"Measured {document['network']}."]
+    verdicts = []
+    for table in streams_plan.TABLES:
+        parts.append(_by_system(table.title, document["rows"], "work", table.rows, table.systems))
+        ours, rival = table.systems
+        for work, limit in table.limits.items():
+            if (work, rival) in medians:
+                ratio = medians[work, ours] / medians[work, rival]
+                target = f"at most {limit:g} × {table.systems[rival]}"
+                result = f"{ratio:.2f}, {'met' if ratio <= limit else 'MISSED'}"
+                verdicts.append([f"{table.title}: {table.rows[work]}", target, result])
+    return "\n\n".join([*parts, markdown(["time", "target", "result"], verdicts)])
 
 
 def threads(document: Document) -> str:

@@ -100,6 +100,16 @@ def test_every_channel_layer_delivers_to_both_groups(tmp_path: Path) -> None:
 
 
 @pytest.mark.tools
+def test_streams_and_a_forwarded_port_are_measured_beside_their_rivals(tmp_path: Path) -> None:
+    document = measured(
+        "streams", "--rounds", "1", "--seconds", "0.05", "--idle", "300", into=tmp_path / "streams.json"
+    )
+    rows = Counter(row["system"] for row in document["rows"] if row["min"] > 0)
+    rivals = {"tls": 5} if "ssh" in document["left_out"] else {"tls": 5, "ssh": 3}
+    assert rows == {"ours": 5, "forward": 3, "crowded": 2, "empty": 2, **rivals}
+
+
+@pytest.mark.tools
 def test_each_work_of_the_tables_is_measured(tmp_path: Path) -> None:
     document = measured("tables", "--count", "200", "--names", "200", "--rounds", "1", into=tmp_path / "tables.json")
     works = Counter(system for _, system in {(row["work"], row["system"]) for row in document["rows"]})

@@ -1,0 +1,1 @@
+"""Byte streams beside TLS, and a forwarded port beside SSH."""
