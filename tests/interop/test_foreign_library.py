@@ -117,6 +117,15 @@ async def test_a_stream_can_be_opened_as_soon_as_there_is_a_connection(cluster: 
         assert channel.broken == []
 
 
+async def test_the_error_of_a_stream_that_does_not_open_names_the_limit_of_erlang(cluster: Cluster) -> None:
+    alice = await cluster.node("alice", max_streams=1000)
+    async with ForeignNode(ERL, cookie=COOKIE) as erl:
+        channel = await connect(alice, erl)
+        channel.wire.mute = True
+        with pytest.raises(TimeoutError, match="An Erlang node allows 83 streams, and each reset takes one place"):
+            await alice.streams.open("log", ERL, timeout=0.01)
+
+
 # --- services ---------------------------------------------------------------------------------------------------------
 
 

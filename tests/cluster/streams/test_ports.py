@@ -403,6 +403,22 @@ async def test_the_end_of_the_block_resets_open_connections_and_frees_the_port(n
     assert await rest_of(visitor) == await rest_of(server) == (b"", "reset")
 
 
+@pytest.mark.unix("the test lowers the limit of descriptors")
+async def test_a_port_outlives_a_lack_of_descriptors(sockets, port, caplog, monkeypatch):
+    import resource
+
+    monkeypatch.setattr(ports, "ACCEPT_RETRY_S", 0.01)
+    assert await echoes(*await sockets.pair(port))
+    visitor = sockets.dial(port)
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
+    try:
+        await until(lambda: f"the forwarded port {port} can't accept a connection" in caplog.text)
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+    assert await echoes(visitor, await sockets.accept())
+
+
 # --- who may use what -------------------------------------------------------------------------------------------------
 
 

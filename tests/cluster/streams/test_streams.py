@@ -90,6 +90,21 @@ async def test_bytes_come_back_whole_and_in_order(cluster: Cluster, acceptor_ope
         assert await stream.read() == b"", "the end stays the end"
 
 
+@pytest.mark.asyncio_loop
+@pytest.mark.unix("the proactor loop takes further turns to watch a socket")
+async def test_a_round_trip_takes_one_turn_on_each_node(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    alice, bob = await two(cluster, busy_wait_us=0)
+    bob.streams.register_acceptor("echo", echo_stream)
+    loop: Any = asyncio.get_running_loop()
+    turns, turn = [], loop._run_once
+    async with await alice.streams.open("echo", BOB) as stream:
+        monkeypatch.setattr(loop, "_run_once", lambda: turns.append(turn()))
+        for _ in range(200):
+            await stream.write(b"x")
+            await stream.read(1)
+        assert len(turns) < 3 * 200, "two for each, and some for timers"
+
+
 async def test_any_buffer_can_be_written_and_reads_take_as_much_as_is_asked(cluster: Cluster) -> None:
     alice, bob = await two(cluster)
     bob.streams.register_acceptor(b"\xff\x00", echo_stream)
