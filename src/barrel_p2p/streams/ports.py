@@ -6,17 +6,18 @@ import asyncio
 import logging
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
 from typing import Any, Final
 
+from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import BarrelError, StreamError, StreamLost, StreamRefused, StreamReset
+from barrel_p2p.net import tunnel_sockets
 from barrel_p2p.net.discovery.dns import HostResolver
 from barrel_p2p.net.quic_stream import SERVER_DOWN, ByteStream
-from barrel_p2p.process.runtime import Runtime
-from barrel_p2p.streams import sockets
-from barrel_p2p.streams.sockets import Socket
+from barrel_p2p.net.tunnel_sockets import Socket
 from barrel_p2p.streams.tunnel import run_tunnel
 from barrel_p2p.support.blocks import asynccontextmanager
 from barrel_p2p.support.clock import LoopClock, Timers
@@ -54,8 +55,9 @@ class Ports:
     stopping node terminate, and perhaps save their states through them.
     """
 
-    def __init__(self, runtime: Runtime) -> None:
-        self._runtime = runtime
+    def __init__(self, context: ServiceContext) -> None:
+        self._context = context
+        self._runtime = runtime = context.runtime
         self._resolve = HostResolver()
         self._warnings = RepeatLog(log, logging.WARNING, runtime.loop)
         self._tasks = Tasks(runtime.loop)
@@ -80,9 +82,9 @@ class Ports:
     async def serve(self, offer: Offer, tag: bytes, stream: ByteStream) -> None:
         """Connect a stream of a peer with the server. Raises StreamError if the stream breaks."""
         try:
-            server = await sockets.connect(offer.host, offer.port, self._resolve)
+            server = await tunnel_sockets.connect(offer.host, offer.port, self._resolve)
         except OSError as error:
-            why = error_text(error) or f"no answer within {sockets.CONNECT_S:g} s"
+            why = error_text(error) or f"no answer within {tunnel_sockets.CONNECT_S:g} s"
             text = f"{stream.peer} can't use {_shown(tag)}: no connection to {offer.host}:{offer.port}: {why}"
             self._warnings.log((tag, "server down"), text, extra={"peer": stream.peer})
             stream.reset(SERVER_DOWN)
@@ -116,7 +118,7 @@ class Ports:
             connections.add(task)
             task.add_done_callback(connections.discard)
 
-        listening = await sockets.listen(host, port, self._resolve)
+        listening = await tunnel_sockets.listen(host, port, self._resolve)
         listener = self._runtime.fresh_variables().run(_Listener, listening, accepted, self._warnings)
         self._listeners.add(listener)
         try:
@@ -126,7 +128,9 @@ class Ports:
             listener.accept()  # A client may have connected and written in this very turn.
             listener.close()
             if connections:
-                await asyncio.wait(connections, timeout=CLOSING_S)
+                with suppress(TimeoutError):
+                    async with self._context.timeout(CLOSING_S):
+                        await asyncio.wait(connections)
         finally:
             listener.close()
             self._listeners.discard(listener)

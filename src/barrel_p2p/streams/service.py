@@ -35,6 +35,7 @@ from barrel_p2p.errors import (
 from barrel_p2p.net.local_stream import LocalStreams
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.net.quic_stream import ByteStream
+from barrel_p2p.net.tunnel_sockets import LOOPBACK, socket_pair
 from barrel_p2p.process.api import self_pid
 from barrel_p2p.process.current import current
 from barrel_p2p.process.installers import Installers
@@ -44,7 +45,6 @@ from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.process.time_slice import cooperative
 from barrel_p2p.streams.ports import Offer, Ports
-from barrel_p2p.streams.sockets import LOOPBACK, socket_pair
 from barrel_p2p.streams.stream import Stream
 from barrel_p2p.support.blocks import asynccontextmanager
 from barrel_p2p.support.waiting import raise_next_turn, wait_until
@@ -93,7 +93,7 @@ class _Run:
     def __init__(self, kernel: Kernel) -> None:
         self.runtime: Final = kernel.runtime
         self.local: Final = LocalStreams(kernel.options.max_streams, kernel.options.max_unread_bytes)
-        self.ports: Final = Ports(kernel.runtime)
+        self.ports: Final = Ports(kernel)
         self.runtime.on_stopped[self._close] = None
         if self.runtime.has_stopped:
             self._close()

@@ -21,7 +21,7 @@ from contextlib import suppress
 
 from barrel_p2p.errors import StreamClosed, StreamError, StreamReset, StreamStopped
 from barrel_p2p.net.quic_stream import CUT, ByteStream
-from barrel_p2p.streams.sockets import Socket
+from barrel_p2p.net.tunnel_sockets import Socket
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 
 
