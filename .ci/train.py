@@ -118,6 +118,11 @@ async def swallow(stream: Stream) -> None:
         pass
 
 
+async def repeat(stream: Stream) -> None:
+    async for piece in stream:
+        await stream.write(piece)
+
+
 async def round_trips(other: Pid, messages: list[Any]) -> None:
     for message in messages:
         send(other, (self_pid(), message))
@@ -149,6 +154,15 @@ async def pour(node: Node, peer: str, times: int) -> None:
                 await stream.write(bytes(size))
             await stream.close()
             await swallow(stream)
+
+
+async def chat(node: Node, peer: str, times: int) -> None:
+    """Short requests and their answers, as a forwarded port carries them."""
+    for _ in range(times):
+        async with await node.streams.open("requests", peer) as stream:
+            for _ in range(25):
+                await stream.write(bytes(100))
+                await stream.readexactly(100)
 
 
 async def trade(shop: Shop, times: int) -> None:
@@ -196,7 +210,9 @@ async def work(times: int, **options: Any) -> None:
                 await share(alice, bob)
                 if "epmd_port" not in options:
                     bob.streams.register_acceptor("bytes", swallow)
+                    bob.streams.register_acceptor("requests", repeat)
                     await pour(alice, bob.name, times)
+                    await chat(alice, bob.name, times)
 
 
 async def accept_name(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
