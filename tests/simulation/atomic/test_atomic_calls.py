@@ -577,6 +577,7 @@ async def test_an_atomic_call_that_took_effect_does_not_say_not_sent(world):
     first, second, caller = await world.cluster(3)
     for each in first, second:
         await each.run(each.node.entities.register, Account, Account, store=store)
+    await asyncio.sleep(5)  # The key must not move after the ping, or the caller would have to look for it.
     await caller.run(Account.ref(1, timeout=60).ping)
     host = first if await first.run(first.node.entities.running, "account") else second
     world.cut(host, caller, one_way=True)  # The reply is lost.

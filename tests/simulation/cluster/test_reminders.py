@@ -18,6 +18,7 @@ from barrel_p2p.cluster.reminders.subscribers import SPARE
 from barrel_p2p.replication.hlc import to_term
 from barrel_p2p.replication.map_state import Put
 from barrel_p2p.testing.world import World
+from barrel_p2p.testing.world.world import GOOD_CLOCKS
 from harness.internals import service_behind
 from harness.logs import logged
 from harness.replication.contents import keys_of, pairs_of
@@ -73,6 +74,7 @@ def test_a_node_that_comes_back_after_the_tombstones_have_expired_repeats_nothin
             await asyncio.sleep(2)
             away.kill()
         await away.stop()
+        await asyncio.sleep(2 * GOOD_CLOCKS.offset)  # The writers' clocks decide whether the cancel is the later write.
         await others[0].run(others[0].node.reminders.cancel, KEYS[0])
         await world.until(lambda: len(fired) == len(KEYS) - 1)
         for host in world.hosts.values():

@@ -24,7 +24,7 @@ from barrel_p2p.errors import StaleEpoch
 from harness.logs import logged
 from harness.stories import story
 
-KEYS = range(12)
+KEYS = range(40)  # so many that each host owns some, whatever its name is
 
 
 class Worker(GenServer):
@@ -407,7 +407,7 @@ async def test_casts_that_no_host_can_take_are_logged_and_delay_no_stop(world):
     await host.run(lambda: [cast(entity("worker", key), "reading") for key in KEYS])
     assert await seconds_of(world, host.stop()) < 5
     assert len(logged(world, "is lost, because this node stops")) == 10
-    assert logged(world, "2 more messages")
+    assert logged(world, f"{len(KEYS) - 10} more messages")
 
 
 # --- states and errors ------------------------------------------------------------------------------------------------

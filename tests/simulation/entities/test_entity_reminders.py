@@ -82,8 +82,10 @@ def test_a_reminder_wakes_its_entity_once(make_store, fault):
                 host.disk.wipe()
         await asyncio.sleep(9)
         assert not woken
+        # Without its disk and contacts, the seed would be a cluster of its own for a moment, and fire reminders too.
+        contacts = {"contact_nodes": [hosts[1].name]} if store and fault == "one is killed" else {}
         for host in lost:
-            await host.start()
+            await host.start(**contacts)
         for host in hosts if fault == "rolling restart" else ():
             await host.restart()
             await asyncio.sleep(2)

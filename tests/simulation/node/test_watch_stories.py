@@ -234,17 +234,21 @@ async def test_a_worker_that_was_hidden_by_its_former_connection_is_announced(wo
     pictures = await router.run(Pictures, node, 0)
     await router.run(spawn, route)
     steady = await contact.run(Worker.start, contact.node, name=pool)
-    await worker.run(Worker.start, worker.node, name=pool)
-    await router.run(node.connect, worker.name)
+    former = await worker.run(Worker.start, worker.node, name=pool)
+    await router.run(call, former, "who")  # A connection that only the overlay has used would close.
     await asyncio.sleep(2)  # An idle connection doesn't notice the reset.
     worker.power_off()
     await asyncio.sleep(15)
     world.cut(router, worker)  # else the new run may choose the router as a neighbour
     await worker.restart()
     restarted = await worker.run(Worker.start, worker.node, name=pool)
+    await world.until(lambda: worker.name in node.members())
     await asyncio.sleep(1)
     assert table == await router.run(answering) == {steady}, "the former connection should hide the worker"
     world.heal()
     await asyncio.sleep(70)
-    assert table == set(node.groups.members("worker")) == await router.run(answering) == {steady, restarted}
+    assert table == set(node.groups.members("worker")) == {steady, restarted}
+    await router.run(answering)  # After a lost connection, the pool probes the instance when it is next used.
+    await asyncio.sleep(1)
+    assert await router.run(answering) == table
     await router.run(pictures.compare)

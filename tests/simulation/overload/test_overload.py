@@ -322,7 +322,11 @@ async def test_a_backlog_that_is_spread_over_many_mailboxes_is_served_at_capacit
     rush = await caller.run(offer, keys, 3 * capacity)
     late = rush[18 * capacity :]
     assert late.count(None) >= 0.8 * 6 * capacity
-    assert are_refusals(filter(None, late))
+    # A call that the estimate has only just admitted may reach its timeout while it waits for the store.
+    errors = [error for error in late if error]
+    unavailable = [error for error in errors if isinstance(error, StateUnavailable)]
+    assert are_refusals(error for error in errors if error not in unavailable)
+    assert len(unavailable) <= len(errors) / 100
     assert sum(by_host) < len(rush) / 10
     await asyncio.sleep(2)
     assert not any(await caller.run(offer, keys[:200]))

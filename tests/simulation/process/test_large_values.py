@@ -409,13 +409,15 @@ async def test_no_call_overtakes_the_cast_of_a_slow_caller(world, kind):
         answers = asyncio.gather(*map(model.plain, range(10)))
         await asyncio.sleep(0.001)
         cast_method(model.take, 10, b"")
+        has_cast.set()
         await answers
 
+    has_cast = asyncio.Event()
     scene = await Scene().start(world)
     model = Model.at(scene.address(kind, scene.source))
     await scene.slow.run(model.log)
     fetching = scene.slow.run(program)
-    await asyncio.sleep(0.002)
+    await has_cast.wait()
     scene.slow.block(BLOCKED_S)
     await asyncio.sleep(0.5)
     assert await scene.source.run(model.log) == list(range(11))

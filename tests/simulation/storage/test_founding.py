@@ -44,7 +44,10 @@ def test_a_new_host_behind_an_empty_seed_finds_the_saved_states(end, away, seed_
         await asyncio.sleep(away)
         await seed.start()
         new = await world.start("new", app, contact_nodes=[seed.name])
-        assert await ask(new, "during", timeout=30) == [["before", "during"]] * len(KEYS)
+        for key, answer in zip(KEYS, await ask(new, "during", timeout=30), strict=True):
+            if "StaleEpoch" in str(answer):  # While the two groups merge, each may start the key. One of them saves.
+                answer = await new.run(call, entity(KIND, key), "during")
+            assert answer == ["before", "during"]
         assert not logged(world, "another roster")
 
     World().play(replace_seed)

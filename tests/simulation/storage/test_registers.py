@@ -94,7 +94,8 @@ async def leave_unfinished_write(world, state):
 
 @story
 async def test_a_state_that_a_read_has_shown_does_not_vanish_with_its_host(world):
-    first, second, _ = await leave_unfinished_write(world, b"tea")
+    first, second, third = await leave_unfinished_write(world, b"tea")
+    world.cut(first, third)  # Otherwise the majority of the read may lack the unfinished write.
     assert await first.run(store(first).registers.read, KIND, ANN) == b"cake"
     first.kill()
     _, state = await take(second, ANN)
