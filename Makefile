@@ -183,6 +183,10 @@ chaos-entities: setup postgres  ## Append to lists on real hosts while things br
 	    $(if $(STORE),--store $(STORE)) $(if $(HOST_PYTHON),--python $(HOST_PYTHON)) $(if $(ONLY),--only $(ONLY)) \
 	    $(if $(filter-out 0,$(LOAD)),--load)
 
+chaos-mixed: setup  ## Random stories on real nodes of both libraries (root only; needs OTP 27 and the Erlang library in ERL_LIBS; SEEDS="1 2 3" BLAME=1)
+	PYTHONPATH=tests unshare --net sh -c 'ip link set lo up && exec "$$@"' - $(BIN)/python -m chaos.mixed.run \
+	    $(or $(SEEDS),$$(seq 20)) $(if $(ONLY),--only $(ONLY)) $(if $(BLAME),--blame)
+
 chaos-times: setup  ## How soon each kind of fault is noticed and healed, as a table (root only, some ten minutes)
 	PYTHONPATH=tests $(BIN)/python -m chaos.times
 
