@@ -1,6 +1,6 @@
 """The Erlang library above the distribution: byte streams, the end of old channels, membership and registry.
 
-Placement, election and reminders are in ``work.py``, and maps in ``maps.py``.
+Placement, election and reminders are in ``work.py``, maps in ``maps.py``, and its channels in ``channels.py``.
 
 Its awkward habits are on purpose:
 
@@ -9,6 +9,8 @@ Its awkward habits are on purpose:
 - It disconnects nodes by the age of the channel, even if the channel is busy. An open byte stream prevents that.
 - It never dials a node a second time. Nothing here dials at all, only a test does.
 - It keeps the services of a dead node until somebody removes them, unless the node was its neighbour.
+- With a neighbour, it forgets the tombstones of that node too, and the services of its next run.
+- Its copy of the registry has only its own services.
 - It never writes an entry again that another node has removed with a tombstone.
 - It drops a random neighbour for a JOIN if its view is full, even for that of a client.
 - It has the same pids in each run, and doesn't remove the services of its former run.
@@ -18,7 +20,9 @@ Its awkward habits are on purpose:
 from __future__ import annotations
 
 import asyncio
+import inspect
 import time
+from collections import defaultdict
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
@@ -30,6 +34,7 @@ from harness.overlay.erlang_overlay import ErlangBroadcast, ErlangMembership, Er
 from harness.replication.erlang_replica import TIMESTAMP, VALUE, ErlangReplica
 
 from . import maps, work
+from .channels import Channels
 
 if TYPE_CHECKING:
     from .link import Link
@@ -41,6 +46,7 @@ REFUSED: Final = 0x100
 HAND_OVER: Final = 0.02  # seconds in which a byte stream goes from the demultiplexer to its acceptor
 BRIDGE, PLUMTREE = Atom("barrel_p2p_bridge"), Atom("barrel_p2p_plumtree")
 REGISTRY = Atom("barrel_p2p_registry_replica")
+GROUPS = Atom("barrel_p2p_groups")  # Only Python nodes have this replica.
 REPLICA = Atom("$barrel_p2p_replica")
 HEARTBEAT: Final = 2.0
 SCAN: Final = 0.2  # seconds between two looks for due reminders
@@ -81,6 +87,7 @@ class Library:
         received: The bytes of each accepted byte stream, by tag, in the order in which the acceptor got them.
         beats: Whether it renews its lease.
         refuses: The peers for which it has no room, and how often each has asked.
+        copies: The replica and the message of each copy that it has got, by peer.
         work: Who leads, and which reminders fired here.
     """
 
@@ -101,17 +108,21 @@ class Library:
         self.work = work.Work(node.name, node.behaviour.member_ttl, self._publish)
         self._offered = ErlangReplica(node.name)  # the services of this run
         self._maps: dict[Atom, maps.Map] = {}
+        self.channels = Channels(node, self.lost)
+        self.copies: defaultdict[Atom, list[tuple[Atom, Any]]] = defaultdict(list)
         self.global_synced: set[Atom] = set()
         self.acceptors: dict[bytes, Pid] = {}
         self.received: dict[bytes, list[bytearray]] = {}
 
     def linked(self, link: Link) -> None:
+        self.channels.linked(link)
         if not self._tasks:
             self._tasks.append(asyncio.create_task(self._collect()))
         if self._member:
             self._tell_membership(membership.PeerConnected(link.peer, "erlang"))
 
     def lost(self, link: Link) -> None:
+        self.channels.closed(link)
         self.global_synced.discard(link.peer)
         if self._member:
             self._tell_membership(membership.PeerLost(link.peer))
@@ -168,7 +179,10 @@ class Library:
             result, module, function, arguments = message
             functions = {
                 ("erlang", "whereis"): self._whereis,
-                ("erlang", "nodes"): lambda: [Atom(each.peer) for each in self._node.links],
+                ("erlang", "nodes"): self.channels.nodes,
+                ("erlang", "system_info"): self.channels.system_info,
+                ("erlang", "disconnect_node"): self.channels.disconnect_node,
+                ("rpc", "call"): self.channels.call,
                 ("barrel_p2p_streams", "list_acceptors"): self._list,
                 ("barrel_p2p_streams", "register_acceptor"): self._register,
                 ("barrel_p2p", "active_view"): lambda: [Atom(peer) for peer in self.neighbours],
@@ -192,6 +206,12 @@ class Library:
         return self._answered_by_name(link, control, message)
 
     def _answered_by_name(self, link: Link, control: tuple[Any, ...], message: Any) -> bool:
+        if control[0] == MONITOR_P_EXIT:
+            return self.channels.took_answer(control[3])
+        if control[0] in (MONITOR_P, DEMONITOR_P) and control[2] in (REGISTRY, work.MEMBERS, GROUPS) and self._member:
+            if control[0] == MONITOR_P and control[2] == GROUPS:
+                link.send((MONITOR_P_EXIT, control[2], control[1], control[3], Atom("noproc")))
+            return True
         if control[0] in (MONITOR_P, DEMONITOR_P) and str(control[2]).startswith(maps.PREFIX):
             if control[0] == MONITOR_P and control[2] not in self._maps:
                 link.send((MONITOR_P_EXIT, control[2], control[1], control[3], Atom("noproc")))
@@ -224,8 +244,17 @@ class Library:
             return
         pid = self._node.pid()
         link.send((SPAWN_REPLY, request[1], request[2], 2, pid))
-        value = (result, Atom("return"), function(*arguments))
-        link.send((MONITOR_P_EXIT, pid, request[2], request[1], value))
+
+        def end(value: Any) -> None:
+            link.send((MONITOR_P_EXIT, pid, request[2], request[1], (result, Atom("return"), value)))
+
+        async def run() -> None:
+            end(await function(*arguments))
+
+        if inspect.iscoroutinefunction(function):
+            self._tasks.append(asyncio.create_task(run()))
+        else:
+            end(function(*arguments))
 
     def _whereis(self, name: Atom) -> Pid | Atom:
         if name in self._maps:
@@ -262,6 +291,10 @@ class Library:
     def neighbours(self) -> list[str]:
         return self._membership.active
 
+    def take_as_neighbour(self, peer: Atom) -> None:
+        """As after the JOIN of a connected node."""
+        self._tell_membership(membership.MessageReceived(peer, membership.Join()))
+
     def broadcasts(self, tag: str) -> list[Any]:
         return [gossip.payload for gossip in self._broadcast.received.values() if gossip.tag == tag]
 
@@ -296,9 +329,25 @@ class Library:
             opened.ask(peer)
         return opened
 
-    def tell_members(self, peer: Atom) -> None:
-        """Send a copy of the members that this node knows."""
-        members = {self._node.name: time.time_ns() // 1_000_000}
+    def ask_for_copies(self, peer: Atom) -> None:
+        """Ask for the services and candidates, as after a restart of its membership."""
+        for name in (REGISTRY, work.LEADERS):
+            self._send(peer, name, (REPLICA, (Atom("request_sync"), self._node.name)))
+
+    def repeat_copies(self, peer: Atom) -> None:
+        """Merge the copies of a peer once more."""
+        for name, message in self.copies.pop(peer):
+            self._receive(peer, name, message)
+
+    def keep_service(self, name: Any, pid: Pid) -> None:
+        """Have the service of another node, as after its broadcast."""
+        owner = ErlangReplica(pid.node)
+        owner.put((name, pid.node), (Atom("service_entry"), name, pid, pid.node, {}), time.time_ns() // 1_000_000)
+        self._registry.merge(owner.snapshot())
+
+    def tell_members(self, peer: Atom, *others: Atom) -> None:
+        """Send a copy of the members: this node and ``others``."""
+        members = dict.fromkeys((self._node.name, *others), time.time_ns() // 1_000_000)
         self._send(peer, work.MEMBERS, (REPLICA, (Atom("full_sync"), self._node.name, members)))
 
     async def _beat(self) -> None:
@@ -323,7 +372,11 @@ class Library:
             self._receive_membership(peer, self._names.decode(message, peer))
         elif name == PLUMTREE:
             self._tell_broadcast(broadcast.MessageReceived(peer, self._gossip.decode(message, peer)))
+        elif message[0] == "$gen_call":  # A replica answers any call, here always to a name.
+            (to, _), tag = message[1]
+            self._send(peer, to, (tag, Atom("ok")))
         elif message[1][0] == "full_sync":
+            self.copies[peer].append((name, message))
             if name == REGISTRY:
                 self._registry.merge(message[1][2])
             else:

@@ -54,6 +54,10 @@ class Work:
         else:
             self._reminders.merge(content)
 
+    def hear_of(self, *nodes: Atom) -> None:
+        """Take a heartbeat of each of these nodes."""
+        self._emitted.update(dict.fromkeys(nodes, _now_ms()))
+
     def members(self) -> list[Atom]:
         return [self._name, *(node for node, at in self._emitted.items() if _now_ms() - at <= self._ttl * 1000)]
 
@@ -73,6 +77,8 @@ class Work:
 
     def copy(self, replica: Atom) -> Any:
         """The answer to a request for a copy. None: there is nothing to tell."""
+        if replica == MEMBERS:
+            return {node: self._emitted.get(node, _now_ms()) for node in self.members()}
         if replica != LEADERS or not any(self._candidates.live()):
             return None
         return self._candidates.snapshot(), {}

@@ -49,6 +49,7 @@ async def test_erlang_drops_only_a_silent_node_that_was_killed_or_can_dial_again
 ):
     """TCP tells Erlang of a kill. So the member is frozen instead, and the test reports the end of its channel."""
     monkeypatch.setattr(erlang_disconnects, "PROBE_MS", 50 if is_silent else 9000)
+    monkeypatch.setattr(erlang_disconnects, "TIMEOUT_S", 0.1)
     erlang = await net.erlang("erl", "-connect_all", "false")
     member = await (net.member("member") if language == "python" else net.erlang("member", "-connect_all", "false"))
     node = await net.python(published=False)

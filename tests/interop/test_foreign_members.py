@@ -11,20 +11,8 @@ from barrel_p2p.membership import erlang_invitations
 from barrel_p2p.support.backoff import Backoff
 from foreign import ForeignNode
 from harness.cluster import COOKIE
-from harness.distribution.beside_foreign import ERL, connect
+from harness.distribution.beside_foreign import ERL, connect, meet
 from harness.waiting import until
-
-
-async def meet(alice, erl, *, as_neighbour=True):
-    erl.library.join()
-    await connect(alice, erl)
-    if as_neighbour:
-        await alice.join(erl.name)
-        await until(lambda: alice.name in erl.library.neighbours)
-    else:
-        erl.library.refuses[alice.name] = 0
-    erl.library.tell_members(alice.name)
-    await until(lambda: erl.name in alice.members())
 
 
 def now_ms():

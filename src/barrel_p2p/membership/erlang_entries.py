@@ -4,6 +4,10 @@ The Erlang library drops a node's services and candidates only when it loses tha
 be final, because an Erlang node never writes an entry again. So this node casts ``remove_node``, which leaves no trace.
 
 Only this node may be cut off from the owner. So an Erlang node is told only once the owner's lease has ended there too.
+
+An Erlang node also forgets the tombstones of a neighbour that it loses. It then accepts the old entries again, from a
+node that hasn't yet heard of their end. So a node that has passed on the entries of a run repeats their tombstones
+when that run ends.
 """
 
 from __future__ import annotations
@@ -22,8 +26,9 @@ from barrel_p2p.membership.owned_map import OwnedMap
 from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.call import GEN_CAST
-from barrel_p2p.replication.wire import delta_parts
 from barrel_p2p.support.backoff import Backoff
+from barrel_p2p.support.bounded import put_newest
+from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.leases")
@@ -32,25 +37,52 @@ REMOVE_NODE: Final = Atom("remove_node")
 MERGE_REMOTE: Final = Atom("merge_remote")
 SETTLE_S: Final = 1.0  # The changes of this time share an update. A node that has returned sends its entries meanwhile.
 RETRY: Final = Backoff(1.0, 30.0)  # while the two nodes disagree about who is alive
+MAX_REMEMBERED: Final = 256  # nodes in each table
 
 
 class _Copy(Struct):
-    """The entries on one Erlang node. It has got those of the nodes in ``restored`` since their leases began."""
+    """The entries on one Erlang node.
+
+    Attributes:
+        restored: The Erlang nodes whose entries it has got since their leases began.
+        disconnected: The nodes whose entries it has dropped together with a dead channel, until it has them again.
+        ended: The nodes whose tombstones it must get again, until it has got them.
+    """
 
     outdated: asyncio.Event = field(default_factory=asyncio.Event)
     restored: set[Atom] = set()
+    disconnected: dict[Atom, None] = {}
+    ended: dict[Atom, None] = {}
 
 
 class ErlangEntries:
-    """Keeps the copy of ``entries`` on each Erlang member in step with the leases. ``server`` has that copy."""
+    """Keeps the copy of ``entries`` on each Erlang member in step with the leases. ``server`` has that copy.
 
-    def __init__(self, context: ServiceContext, entries: OwnedMap, membership: Membership, server: Atom) -> None:
+    Args:
+        clears_former_run: Whether Erlang nodes never send back the entries of other nodes. This node then can't learn
+            what its former run has left there, so it replaces all its entries on each of them once.
+    """
+
+    def __init__(
+        self,
+        context: ServiceContext,
+        entries: OwnedMap,
+        membership: Membership,
+        server: Atom,
+        *,
+        clears_former_run: bool = False,
+    ) -> None:
         self._context = context
         self._entries = entries
         self._table = membership.table
         self._server = server
+        self._clears_former_run = clears_former_run and not has_ephemeral_name(context.name)
+        self._cleared: dict[Atom, None] = {}  # Erlang nodes. An entry ends as the oldest of too many.
         self._copies: dict[Atom, _Copy] = {}
+        #: For Erlang nodes that connect later. An entry ends as the oldest of too many, and its tombstones expire.
+        self._ended: dict[Atom, None] = {}
         membership.watch(self._peer_changed)
+        membership.on_erlang_disconnect.append(self._disconnected)
         self._tasks = ErlangTasks(context, membership, self._follow)
 
     async def stop(self) -> None:
@@ -61,11 +93,30 @@ class ErlangEntries:
             for copy in self._copies.values():
                 copy.restored.discard(change.node)
                 copy.outdated.set()
+        if change.run is not None and change.node in self._entries.told_to_erlang:
+            self._run_ended(change.node)
+
+    def _run_ended(self, node: Atom) -> None:
+        self._entries.told_to_erlang.remove(node)
+        put_newest(self._ended, node, None, MAX_REMEMBERED)
+        for copy in self._copies.values():
+            put_newest(copy.ended, node, None, MAX_REMEMBERED)
+            copy.outdated.set()
+
+    def _disconnected(self, member: Atom, node: Atom) -> None:
+        """With the channel to a former run, the Erlang node has dropped the entries of the new run too."""
+        copy = self._copies.get(member)
+        if copy is not None:
+            copy.restored.discard(node)
+            put_newest(copy.disconnected, node, None, MAX_REMEMBERED)
+            copy.outdated.set()
 
     async def _follow(self, member: Atom) -> None:
-        copy = self._copies[member] = _Copy()
+        copy = self._copies[member] = _Copy(ended=self._ended.copy())
         retry_s: float | None = None
         try:
+            if self._clears_former_run and member not in self._cleared:
+                self._clear_former_run(member)
             while True:
                 await self._context.sleep(SETTLE_S)
                 copy.outdated.clear()
@@ -79,27 +130,54 @@ class ErlangEntries:
             if self._copies.get(member) is copy:
                 del self._copies[member]
 
+    def _clear_former_run(self, member: Atom) -> None:
+        """The Python nodes that knew the former run's entries may all have ended too."""
+        with suppress(BarrelError):  # The channel has overflowed, and the next one tries again.
+            self._cast(member, (REMOVE_NODE, self._context.name))
+            for delta in self._entries.own_entries():
+                self._cast(member, (MERGE_REMOTE, delta))
+            put_newest(self._cleared, member, None, MAX_REMEMBERED)
+
     async def _update(self, member: Atom, copy: _Copy) -> bool:
         """Return whether nothing is left to do. Clients leave the work to Python members, if there are any."""
-        if self._context.is_client and self._table.python_members():
-            return True
         try:
+            has_repeated = self._repeat_tombstones(member, copy)
+            if self._context.is_client and self._table.python_members() and not copy.disconnected:
+                return has_repeated
             has_restored = self._restore_living(member, copy)
             has_removed = await self._remove_dead(member)
         except BarrelError as error:
             log.debug("%s can't be told of other Erlang nodes: %s", member, error, extra={"peer": member})
             return False
-        return has_restored and has_removed
+        return has_repeated and has_restored and has_removed
+
+    def _repeat_tombstones(self, member: Atom, copy: _Copy) -> bool:
+        """The entries that a dead Python node still has get their tombstones from the ``Reaper``, so wait for those."""
+        hidden = self._entries.hidden_nodes() if copy.ended else []
+        unreaped = [node for node in hidden if node in copy.ended and self._table[node].library == "python"]
+        due = copy.ended.keys() - unreaped
+        if due:
+            for delta in self._entries.tombstones_of(due):
+                self._cast(member, (MERGE_REMOTE, delta))
+        copy.ended = dict.fromkeys(unreaped)
+        return not unreaped
 
     def _restore_living(self, member: Atom, copy: _Copy) -> bool:
         """Entries stay hidden until their node has said that they are not those of a former run."""
         owners = [peer.name for peer in self._table if peer.runs_erlang and peer.name != member]
         for owner in owners:
             if owner not in copy.restored and not self._entries.is_hidden(owner):
-                for delta in delta_parts(list(self._entries.of_node(owner).values())):
-                    self._cast(member, (MERGE_REMOTE, delta))
+                self._send_entries(member, owner)
                 copy.restored.add(owner)
+        for owner in copy.disconnected:
+            if owner not in owners and self._table.alive(owner):
+                self._send_entries(member, owner)
+        copy.disconnected.clear()
         return copy.restored.issuperset(owners)
+
+    def _send_entries(self, member: Atom, owner: Atom) -> None:
+        for delta in self._entries.for_erlang(owner):
+            self._cast(member, (MERGE_REMOTE, delta))
 
     async def _remove_dead(self, member: Atom) -> bool:
         if not self._dead_owners():

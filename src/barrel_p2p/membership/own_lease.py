@@ -13,6 +13,9 @@ is back among rivals, and its services then drop what may be stale::
     CONTESTED  a tick ends a pause of a lease         WOKEN       yes
     WOKEN      a member is heard                      HELD        no
     WOKEN      a tick                                 CONTESTED   no
+
+Erlang nodes give every member a lease of their own, which is shorter by default. A node in the state HELD also rejoins
+if it has let that lease run out.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from enum import Enum, auto
 
+from barrel_p2p.membership.erlang_leases import TTL_MS
 from barrel_p2p.membership.peer import Peer
 from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.term.types import Atom
@@ -54,6 +58,7 @@ class OwnLease:
         self.heard_at = now
         self._beat_at = now  # The latest heartbeat of this node.
         self._delivered_at = now  # The latest heartbeat before a member was heard. Later ones may be lost.
+        self._erlang_beat_at: float | None = None  # The latest heartbeat for Erlang nodes, while one is a neighbour.
         self.on_rejoin: list[Callable[[], None]] = []
 
     def ticked(self, now: float, *, beat: bool) -> None:
@@ -85,6 +90,19 @@ class OwnLease:
             self._rejoin(now)
         self._delivered_at = self._beat_at
 
+    def beat_for_erlang(self, now: float) -> None:
+        """This node renews its lease at its Erlang neighbours."""
+        has_lapsed = self._erlang_beat_at is not None and now - self._erlang_beat_at >= TTL_MS / 1000
+        self._erlang_beat_at = now
+        if has_lapsed:
+            self._expire(now)
+            if self.state is LeaseState.HELD:  # Otherwise its own lease has ended too, and that is reported.
+                self._rejoin(now)
+
+    def lost_erlang_neighbours(self) -> None:
+        """Other Python nodes renew the lease at the Erlang nodes from now on, if there are any."""
+        self._erlang_beat_at = None
+
     def _expire(self, now: float) -> None:
         """Look for rivals as soon as the lease ends, because their records are forgotten during a long isolation."""
         if self.state is LeaseState.HELD and now - self._delivered_at >= self._lease_s:
@@ -101,5 +119,7 @@ class OwnLease:
 
     def _rejoin(self, now: float) -> None:
         self._beat_at = now
+        if self._erlang_beat_at is not None:
+            self._erlang_beat_at = now
         for callback in self.on_rejoin:
             callback()

@@ -32,7 +32,7 @@ An Erlang node doesn't remove the entries of its former run. Python nodes do tha
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Hashable, Iterator, Mapping, Sequence
 from itertools import islice
 from operator import itemgetter
 from typing import Any, Final, Literal, Protocol, Required, TypedDict
@@ -148,6 +148,10 @@ class OwnedMap:
         shares: How many times as much all entries may take.
         defends: Whether our entry of a name overrules the tombstone of another node.
         max_entries: Entries of all nodes, with removed ones. None: only their bytes count.
+
+    Attributes:
+        told_to_erlang: The other nodes whose entries this node has sent to an Erlang node. ``erlang_entries`` takes a
+            node out when its run ends.
     """
 
     def __init__(
@@ -185,6 +189,7 @@ class OwnedMap:
             max_tombstones=MAX_TOMBSTONES,
             writer=itemgetter(1),
         )
+        self.told_to_erlang: Final[set[Atom]] = set()
         self._index = OwnedIndex()
         self._awaited: dict[Atom, int] = {}  # nodes that never had a lease, and until when their entries are shown
         self._hidden: dict[Atom, int] = {}  # nodes with hidden entries, and since when
@@ -551,7 +556,22 @@ class OwnedMap:
         """All entries for a Python node, and those of living nodes for an Erlang node."""
         if python:
             return self.state.snapshot(wall_ms, python=True)
-        return self._deltas_of(lambda node: node == self._node or (self._alive(node) and node not in self._hidden))
+        self.told_to_erlang.update(filter(self._is_living_peer, self._index.of_node))
+        return self._deltas_of(lambda node: node == self._node or self._is_living_peer(node))
+
+    def for_erlang(self, node: Atom) -> Iterator[Any]:
+        """Deltas with the entries of another living node, for an Erlang node."""
+        entries = list(self.of_node(node).values())
+        if entries:
+            self.told_to_erlang.add(node)
+        return delta_parts(entries)
+
+    def tombstones_of(self, nodes: Container[Atom]) -> Iterator[Any]:
+        """Deltas with the tombstones of the entries that some nodes had."""
+        return delta_parts([entry for entry in self.state.map.removals if entry.key[1] in nodes])
+
+    def _is_living_peer(self, node: Atom) -> bool:
+        return node != self._node and self._alive(node) and node not in self._hidden
 
     def _deltas_of(self, wanted: Callable[[Atom], bool]) -> Iterator[Any]:
         """The entries of some nodes, tombstones first. A look at each entry would block the event loop."""

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 
-from barrel_p2p.membership.peer import PeerChanged
+from barrel_p2p.membership.peer import Peer, PeerChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.replica_events import Outcome
@@ -15,12 +16,25 @@ from barrel_p2p.term.types import Atom
 
 async def pull(membership: Membership, replica: ReplicaDriver, node: Atom) -> Outcome:
     """Merge what a node has, directly or by a detour. The pull fails as soon as the node is gone."""
+    return await _pull_until(membership.table.is_gone, membership, replica, node)
+
+
+async def pull_while_responsive(membership: Membership, replica: ReplicaDriver, node: Atom) -> Outcome:
+    """Merge what a node has. The pull fails as soon as the direct path is silent, which takes two seconds at most."""
+    if not membership.table[node].is_responsive:
+        return "failed"
+    return await _pull_until(lambda peer: not peer.is_responsive, membership, replica, node)
+
+
+async def _pull_until(
+    is_hopeless: Callable[[Peer], bool], membership: Membership, replica: ReplicaDriver, node: Atom
+) -> Outcome:
     changed = asyncio.Event()
 
     def watch(change: PeerChanged) -> None:
         if change.node == node:
             changed.set()
-            if membership.table.is_gone(change.after):
+            if is_hopeless(change.after):
                 pulling.cancel()
 
     pulling = start_task(_pull(membership, replica, node, changed))

@@ -82,6 +82,8 @@ class Membership(PeerListener, NodeService):
         own_lease: Tells when this node is back after other members may have counted it as dead.
         paths: A service tells it for whom it waits, so that the record shows a silent path.
         relays: Chooses the way around a silent path.
+        on_erlang_disconnect: Functions to call with an Erlang node and a peer, when this node has made the Erlang node
+            drop its channel to that peer.
     """
 
     def __init__(self, context: Kernel, table: MembershipTable, overlay: Overlay, replication: Replication) -> None:
@@ -111,6 +113,7 @@ class Membership(PeerListener, NodeService):
         self.own_lease: Final = OwnLease(table, lease_ms / 1000, context.now())
         self.paths: Final = PathChecks(context, self._probed)
         self.relays: Final = Relays(context, overlay, self.table)
+        self.on_erlang_disconnect: Final[list[Callable[[Atom, Atom], None]]] = []
         self._repairs = OverlayRepairs(overlay, self.table, self._node_leases.is_at_risk, context.rng)
         self._farewell = Farewell(context, self._node_leases, self.table)
         self._address_hints = AddressHints(context, overlay, self.table)
@@ -166,6 +169,11 @@ class Membership(PeerListener, NodeService):
         if channel is None or channel.creation != peer.creation:  # The record is still about the former run.
             return self._context.now()
         return peer.known_since
+
+    @property
+    def erlang_replica(self) -> ReplicaDriver:
+        """The replica of the leases that Erlang nodes know. Their copies name all members, of both libraries."""
+        return self._erlang_instance
 
     @property
     def is_reporting(self) -> bool:
@@ -350,6 +358,8 @@ class Membership(PeerListener, NodeService):
             self.own_lease.heard(Atom(what.peer), self._context.now())
             if what.kind == "python":
                 self._heard_at[Atom(what.peer)] = self._context.now()
+            else:  # The copy that a new neighbour gets renews our lease there.
+                self.own_lease.beat_for_erlang(self._context.now())
 
     def _greet_neighbour(self) -> None:
         self._write_tick(beat=True, broadcast=self._replication.mixed or self.table.mixed, late_ms=self._late_ms())
@@ -358,10 +368,13 @@ class Membership(PeerListener, NodeService):
     def _tell_erlang(self) -> None:
         """Renew the leases that Erlang nodes know of, now and for as long as one of them is a neighbour."""
         self._timers.cancel("erlang")
-        if self._replication.mixed:
-            self._timers.start_at("erlang", self._aligned(HEARTBEAT_MS / 1000), self._tell_erlang)
-            if self._hears_a_neighbour():
-                self._erlang_instance.write(Heartbeat())
+        if not self._replication.mixed:
+            self.own_lease.lost_erlang_neighbours()
+            return
+        self._timers.start_at("erlang", self._aligned(HEARTBEAT_MS / 1000), self._tell_erlang)
+        if self._hears_a_neighbour():
+            self.own_lease.beat_for_erlang(self._context.now())
+            self._erlang_instance.write(Heartbeat())
 
     def _owners(self) -> list[Atom]:
         """The nodes that Erlang nodes may choose as owners of partitions. Only their neighbours tell them."""

@@ -24,6 +24,7 @@ from barrel_p2p.errors import ConfigError
 from barrel_p2p.groups.service import GROUPS
 from barrel_p2p.net.host_watch import source_address
 from barrel_p2p.node.config import without_those_of_the_node
+from barrel_p2p.node.first_copy import FirstCopy
 from barrel_p2p.node.node import PING_S, Node
 from barrel_p2p.node.node_options import NodeOptions
 from barrel_p2p.node.settings import read_arguments
@@ -145,11 +146,12 @@ class Client(Visitor):
 
 
 async def await_services_and_groups(node: Node) -> None:
-    """Wait until a node that has just joined has copied them from its neighbours."""
+    """Wait until a node that has just joined has copied them from its cluster."""
     replication = node._service(Replication)
     await replication.compared(PING_S)
     for name in (REGISTRY, GROUPS):  # a program can't tell a part from the whole. A silent peer is given up
         await replication.filled(name)
+    await node._service(FirstCopy).ask_members()
 
 
 def own_address(target: str) -> str | None:

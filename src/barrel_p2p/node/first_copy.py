@@ -1,10 +1,14 @@
-"""Keeps a node that has joined from being ready until it has the services and groups of its cluster."""
+"""Keeps a node that has joined from being ready until it has the services and groups of its cluster.
+
+The copy of a Python member has the entries of all nodes. That of an Erlang member has only its own services. So a node
+that has joined through an Erlang node asks every member, until a Python member vouches for a complete copy.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextvars import Context
 
 from barrel_p2p.distribution.announcement import Feature
@@ -17,7 +21,7 @@ from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.owned_map import OwnedMap
 from barrel_p2p.membership.path_checks import PROBE_S
 from barrel_p2p.membership.peer import PeerChanged
-from barrel_p2p.membership.pulling import pull
+from barrel_p2p.membership.pulling import pull, pull_while_responsive
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication.driver import ReplicaDriver
@@ -52,6 +56,8 @@ class FirstCopy(PeerListener, NodeService):
         self._tables = tables
         self._started_by: dict[Atom, float] = {}  # of the living Python nodes that this node has met
         self._copying: asyncio.Task[None] | None = None
+        self._asking: asyncio.Task[None] | None = None  # for the copies of all members
+        self._has_met_erlang_first: bool | None = None  # None until the first channel
         self._delays_readiness = False
         context.listen(self)
         membership.watch(self._peer_changed)
@@ -71,10 +77,20 @@ class FirstCopy(PeerListener, NodeService):
             self._copying.add_done_callback(self._finished)
         return self._copying is not None and not self._copying.done()
 
+    async def ask_members(self) -> None:
+        """After a join through an Erlang node, wait for the copies of all members that answer. They are asked once."""
+        if self._asking is None and self._replication.mixed and (self._has_met_erlang_first or not self._sources()):
+            self._asking = start_task(self._ask_members(), context=Context())
+        if self._asking is not None:
+            await asyncio.wait([self._asking], timeout=CATCH_UP_S)
+            await self._shown()
+
     async def stop(self) -> None:
-        await cancel_and_wait(self._copying)
+        await cancel_and_wait(self._copying, self._asking)
 
     def peer_up(self, channel: Channel) -> None:
+        if self._has_met_erlang_first is None:
+            self._has_met_erlang_first = not channel.is_python
         is_source = channel.understands(Feature.COPIES) and not channel.is_client
         if is_source and (self._copying is None or not self._copying.done()):
             self._started_by[channel.name] = self._membership.started_by(channel.name)
@@ -110,9 +126,28 @@ class FirstCopy(PeerListener, NodeService):
                 break
             if await self._pull(source, lacking) and self._age_of(source) >= ANTI_ENTROPY_S:
                 break
-        if self._replication.mixed:  # Erlang nodes answer no pulls.
-            await self._replication.compared(PROBE_S)
+        if self._replication.mixed:  # Erlang neighbours send their copies by themselves.
+            await asyncio.gather(self._replication.compared(PROBE_S), self.ask_members())
         await self._shown()
+
+    async def _ask_members(self) -> None:
+        """The copy of an Erlang neighbour names the members. Each of them is asked, a few at a time."""
+        table = self._membership.table
+        leases = self._membership.erlang_replica
+        channels = map(self._context.channel, self._overlay.active)
+        neighbours = [channel.name for channel in channels if channel is not None and not channel.is_python]
+        await asyncio.gather(*(pull_while_responsive(self._membership, leases, node) for node in neighbours))
+        await self._shown()
+        members = iter([peer.name for peer in table if peer.is_member])
+        await asyncio.gather(*(self._ask_each(members) for _ in range(MAX_DIALS)))
+
+    async def _ask_each(self, members: Iterator[Atom]) -> None:
+        for member in members:
+            for _, replica in self._tables:
+                if not replica.machine.is_complete:
+                    await pull_while_responsive(self._membership, replica, member)
+            if member not in self._overlay.active:
+                self._overlay.idle.release(member)
 
     def _sources(self) -> list[Atom]:
         """The oldest member that this node has met, and then some contacts whose age it doesn't know."""

@@ -111,7 +111,9 @@ class RegistryService(PeerListener, NodeService):
         )
         membership.watch(self._peer_changed)
         self._reaper = Reaper(context, self.state.entries, self._replica.write, membership)
-        self._erlang_entries = ErlangEntries(context, self.state.entries, membership, ERLANG_SERVER)
+        self._erlang_entries = ErlangEntries(
+            context, self.state.entries, membership, ERLANG_SERVER, clears_former_run=True
+        )
         context.listen(self)
 
     # --- offering -----------------------------------------------------------------------------------------------------

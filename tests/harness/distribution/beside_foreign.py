@@ -10,6 +10,7 @@ from typing import Any
 
 from barrel_p2p import Atom, Node, receive
 from foreign import ForeignNode, Link
+from harness.waiting import until
 
 ALICE, ERL = Atom("alice@127.0.0.1"), Atom("erl@127.0.0.1")
 COOKIE = "foreign cookie"
@@ -68,3 +69,16 @@ async def connect(alice: Node, erl: ForeignNode, dialer: str = "alice") -> Link:
     assert await receive(timeout=5) == ("nodeup", erl.name)
     alice.monitor_nodes(False)
     return channel
+
+
+async def meet(alice: Node, erl: ForeignNode, *, as_neighbour: bool = True) -> None:
+    """Make the foreign node a member of Alice's cluster."""
+    erl.library.join()
+    await connect(alice, erl)
+    if as_neighbour:
+        await alice.join(erl.name)
+        await until(lambda: alice.name in erl.library.neighbours)
+    else:
+        erl.library.refuses[alice.name] = 0
+    erl.library.tell_members(alice.name)
+    await until(lambda: erl.name in alice.members())

@@ -1,5 +1,7 @@
 """The table in the docstring of ``own_lease.py``."""
 
+from itertools import permutations
+
 import pytest
 
 from barrel_p2p import Atom
@@ -53,3 +55,28 @@ def test_transitions(peer_state, known_since, events, state, rejoins):
             lease.heard(PEER, now)
         assert lease._delivered_at <= lease._beat_at
     assert (lease.state, len(rejoined)) == (state, rejoins)
+
+
+@pytest.mark.parametrize(
+    ("events", "rejoins"),
+    [
+        ([("erlang", 5.9), ("tick", 5.9), ("heard", 5.9)], 0),
+        ([("erlang", 6), ("tick", 6), ("heard", 6), ("erlang", 8)], 1),
+        ([("tick", 7), ("heard", 7), ("erlang", 7)], 1),
+        ([("no erlang", 2), ("heard", 7), ("erlang", 7)], 0),
+        *(([(event, 11) for event in order], 1) for order in permutations(["erlang", "tick", "heard"])),
+    ],
+)
+def test_a_pause_beyond_the_lease_at_erlang_nodes_is_reported_once(events, rejoins):
+    lease = OwnLease(Table({PEER: Peer(PEER, False, "erlang", 1, None, State.ALIVE)}), LEASE_S, 0)
+    rejoined = []
+    lease.on_rejoin.append(lambda: rejoined.append(lease.state))
+    handlers = {
+        "tick": lambda now: lease.ticked(now, beat=True),
+        "heard": lambda now: lease.heard(PEER, now),
+        "erlang": lease.beat_for_erlang,
+        "no erlang": lambda now: lease.lost_erlang_neighbours(),
+    }
+    for event, now in [("erlang", 0), *events]:
+        handlers[event](now)
+    assert len(rejoined) == rejoins
