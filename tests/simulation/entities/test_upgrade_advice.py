@@ -39,13 +39,15 @@ async def test_an_attribute_that_is_taken_for_the_quorum(world):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_first", [False, True], ids=["a later one", "the first one of its kind"])
 @story
-async def test_a_reminder_without_a_majority(world):
+async def test_a_reminder_without_a_majority(world, is_first):
     host, *others = await world.cluster(3)
     for each in (host, *others):
         await each.run(each.node.entities.register, Bell)
     await asyncio.sleep(30)
-    await host.run(Bell.ref(1, host.node, timeout=60).set)
+    bell = Bell.ref(1, host.node, timeout=60)
+    await host.run(bell.fill if is_first else bell.set)
     for each in others:
         each.kill()
     await asyncio.sleep(60)

@@ -26,7 +26,6 @@ from barrel_p2p.entities.atomic.holds import Holds
 from barrel_p2p.entities.atomic.replies import Replies
 from barrel_p2p.entities.atomic.running import AtomicState, EntityProcess, Run, atomic_state, running
 from barrel_p2p.entities.atomic.wire import RETRY, CallHeader
-from barrel_p2p.entities.record.layout import Layout
 from barrel_p2p.entities.record.record import HOLD_S, Change, Record
 from barrel_p2p.entities.record.record import Reply as StoredReply
 from barrel_p2p.entities.request import Call
@@ -91,9 +90,8 @@ class _Request(Struct):
 class AtomicMethods:
     """Runs the atomic methods of one kind."""
 
-    def __init__(self, context: ServiceContext, layout: Layout, holds: Holds) -> None:
+    def __init__(self, context: ServiceContext, holds: Holds) -> None:
         self._context = context
-        self._layout = layout
         self._holds = holds
         self._has_refused: set[str] = set()
         self._has_warned = False
@@ -113,7 +111,7 @@ class AtomicMethods:
             if header.arguments:
                 request.normal = normal_digest(method, call.request)
         try:
-            await self._layout.require_records()
+            await entity.lease.require_records()
             state = atomic_state(self._context, entity, await entity.record())
             if header is not None:
                 answer = await self._look_up(entity, state, request, header)

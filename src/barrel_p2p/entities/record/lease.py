@@ -142,6 +142,13 @@ class StateLease:
                     break
         return not self._is_closed
 
+    async def require_records(self) -> None:
+        """Call this before a record is written. The first one on a host waits for the store, and callers learn why."""
+        if not self._states.layout.has_records:
+            with self._waits.watch(self._key) as wait:
+                wait.is_measured = False  # It happens once, and says nothing about the next request.
+                await self._states.layout.require_records()
+
     async def record(self, max_age_s: float) -> Record:
         """Return the record, confirmed by the store within ``max_age_s``. Raises as ``Store.write`` does."""
         if self._claim is None or self._is_closed or self._is_older(max_age_s):

@@ -54,7 +54,6 @@ class OwnReminders:
 
     def __init__(self, states: StateStore, table: TableReminders, health: Health, holds: Holds) -> None:
         self._context = states.context
-        self._layout = states.layout
         self._table = table
         self._health = health
         self._holds = holds
@@ -81,7 +80,7 @@ class OwnReminders:
 
     async def _set(self, entity: EntityProcess, name: str, seconds: float, payload: bytes) -> None:
         """``init`` replaces no due reminder. That one may have woken the entity, and would never run."""
-        await self._layout.require_records()
+        await entity.lease.require_records()
         if entity.is_starting and await self._is_due(entity, name):
             self._postponed.setdefault(entity, {})[name] = seconds, payload
             return
