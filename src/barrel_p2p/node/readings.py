@@ -1,6 +1,7 @@
 """Lets the telemetry of a node read the counts that its parts keep anyhow.
 
 A counter must not fall when a channel closes. The counts of closed channels are therefore kept for each member.
+A monitoring system adds up the increases of all series, so a count never moves from one series to another.
 """
 
 from __future__ import annotations
@@ -15,15 +16,17 @@ from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.metrics import instruments as i
-from barrel_p2p.metrics.telemetry import OTHER, Values
+from barrel_p2p.metrics.telemetry import MAX_SERIES, OTHER, Values
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.registry.search import PROCESS as SEARCH
 from barrel_p2p.replication.service import Replication
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.term.node_name import has_ephemeral_name
 
-#: Closed channels whose counts are kept apart, by peer. The peers that were lost first count together as "other".
-#: This bounds the number of time series.
+#: Lost peers that keep their series. This bounds the number of time series.
 MAX_PEERS: Final = 256
+#: Peers with series of their own, connected or lost. Each has two directions, and so has "other".
+MAX_NAMED: Final = MAX_SERIES // 2 - 1
 
 #: Healthy nodes refuse such entries when others stop, restart or join.
 _ROUTINE_REFUSALS: Final = frozenset({"own_entry", "removed_before", "dead_node", "copy_under_way", "late"})
@@ -39,7 +42,10 @@ class Readings(PeerListener, NodeService):
         self, kernel: Kernel, overlay: Overlay, replication: Replication, refusals: Callable[[], Mapping[str, int]]
     ) -> None:
         self._connections = connections = kernel.connections
-        self._past: dict[str, _Counts] = {}  # of closed channels, by peer
+        # The counts of closed channels, by label. A peer's entry ends when ``MAX_PEERS`` others were lost after it.
+        self._past: dict[str, _Counts] = {OTHER: {}}
+        self._lost: dict[str, None] = {}  # those of these peers that have no channel, the first one lost first
+        self._forgotten: _Counts = {}  # of the peers whose series have ended, for counters without attributes
         connections.listen(self)
         carrier, processes = kernel.carrier, kernel.runtime.processes
         gossip = overlay.gossip
@@ -65,8 +71,8 @@ class Readings(PeerListener, NodeService):
         observe(i.STRANGERS, lambda: _one(carrier.strangers()))
         observe(i.TURNED_AWAY, lambda: [((why,), count) for why, count in dict(carrier.turned_away()).items()])
         observe(i.CHANNELS, lambda: _one(len(connections.channels)))
-        observe(i.QUEUED, lambda: [((peer,), one.connection.queued) for peer, one in connections.channels.items()])
-        observe(i.ROUND_TRIP, lambda: self._transport("rtt_us", 1e-6))
+        observe(i.QUEUED, self._queued)
+        observe(i.ROUND_TRIP, self._round_trips)
         observe(i.STREAMS, lambda: self._transport("streams", 1))
         for counter in (i.MESSAGES, i.BYTES, i.BUSY_TIME, i.PACKETS_LOST, i.STREAMS_REFUSED, i.PREAMBLE_DROPPED):
             observe(counter, partial(self._counted, counter))
@@ -85,28 +91,54 @@ class Readings(PeerListener, NodeService):
         observe(i.MAILBOXES, lambda: _one(sum(mailboxes())))
         observe(i.LONGEST_MAILBOX, lambda: _one(max(mailboxes(), default=0)))
 
-    def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
-        self._keep(OTHER if has_ephemeral_name(channel.name) else channel.name, _counts(channel))
-        if len(self._past) > MAX_PEERS:
-            first = next(name for name in self._past if name != OTHER)
-            self._keep(OTHER, self._past.pop(first))
+    def peer_up(self, channel: Channel) -> None:
+        """Choose the label of the channel's counts, which stays until it closes."""
+        self._lost.pop(channel.name, None)
+        if not has_ephemeral_name(channel.name) and len(self._past) <= MAX_NAMED:
+            self._past.setdefault(channel.name, {})
 
-    def _keep(self, peer: str, counts: _Counts) -> None:
-        past = self._past.pop(peer, {})
-        self._past[peer] = {key: past.get(key, 0) + count for key, count in counts.items()}
+    def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
+        label = self._counter_label(channel.name)
+        _add(self._past[label], _counts(channel))
+        if label != OTHER:
+            for peer in put_newest(self._lost, label, None, MAX_PEERS):
+                _add(self._forgotten, self._past.pop(peer))
+
+    def _counter_label(self, peer: str) -> str:
+        return peer if peer in self._past else OTHER
 
     def _counted(self, counter: i.Instrument) -> Iterable[_Number]:
-        live = [(peer, _counts(channel)) for peer, channel in self._connections.channels.items()]
-        for peer, counts in [*self._past.items(), *live]:
+        live = [(self._counter_label(peer), _counts(channel)) for peer, channel in self._connections.channels.items()]
+        forgotten = [] if counter.attributes else [(OTHER, self._forgotten)]
+        for label, counts in [*self._past.items(), *live, *forgotten]:
             for (instrument, direction), count in counts.items():
                 if instrument is counter:
-                    yield ((peer, *direction) if counter.attributes else ()), count
+                    yield ((label, *direction) if counter.attributes else ()), count
+
+    def _queued(self) -> Iterable[_Number]:
+        return [(_gauge_label(peer), channel.connection.queued) for peer, channel in self._connections.channels.items()]
+
+    def _round_trips(self) -> Iterable[_Number]:
+        """Times can't be added up, so ``other`` has the longest."""
+        longest: dict[Values, float] = {}
+        for label, seconds in self._transport("rtt_us", 1e-6):
+            longest[label] = max(seconds, longest.get(label, 0))
+        return longest.items()
 
     def _transport(self, what: str, unit: float) -> Iterable[_Number]:
         for peer, channel in self._connections.channels.items():
             number = channel.connection.stats().get(what)
             if number is not None:
-                yield (peer,), number * unit
+                yield _gauge_label(peer), number * unit
+
+
+def _gauge_label(peer: str) -> Values:
+    return (OTHER if has_ephemeral_name(peer) else peer,)
+
+
+def _add(total: _Counts, counts: _Counts) -> None:
+    for key, count in counts.items():
+        total[key] = total.get(key, 0) + count
 
 
 def _counts(channel: Channel) -> _Counts:
