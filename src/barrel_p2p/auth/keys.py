@@ -237,21 +237,32 @@ class TrustStore:
 
     ``vouches_for`` may accept a key in spite of another pin, which stays as it is. Only the ``barrel`` command sets it.
 
+    With ``in_memory``, the store writes no files, and its pins end with it.
+
     Example: ``TrustStore(data_dir / "keys", mode="strict").pin("bob@10.0.0.2", key)``
 
     Raises:
         ConfigError: The mode is unknown, or the directory can't be used.
     """
 
-    def __init__(self, directory: Path | str, mode: TrustMode = "tofu", *, derived: DerivedKeys | None = None) -> None:
+    def __init__(
+        self,
+        directory: Path | str,
+        mode: TrustMode = "tofu",
+        *,
+        derived: DerivedKeys | None = None,
+        in_memory: bool = False,
+    ) -> None:
         if mode not in ("tofu", "strict"):
             raise ConfigError(f"trust_mode must be 'tofu' (trust on first use) or 'strict', not {mode!r}")
         self.mode: TrustMode = mode
         self._derived = derived
         self.vouches_for: Callable[[Atom, bytes], bool] = lambda name, key: False
         self.directory = Path(directory) / "trusted"
-        self._pins: dict[Atom, bytes] = {}  # the longest unused first
-        self._damaged: set[str] = set()
+        self._pins: dict[Atom, bytes] = {}  # until ``unpin`` or ``MAX_PINS``; the longest unused first
+        self._damaged: set[str] = set()  # names with an unreadable file at the start, until ``unpin``
+        self._in_memory = in_memory
+        self._used_at: dict[Atom, float] = {}  # of each pin that has no file, in place of the file's time
         self._lock = threading.RLock()  # ``pin`` and ``unpin`` wait for the disk, so programs call them in threads
         restore_modes(Path(directory))  # a node with a cluster secret has no key store that does it
         make_private_directory(self.directory)
@@ -298,7 +309,8 @@ class TrustStore:
 
     def sync(self, name: Atom) -> None:
         """Wait until the pin of ``name`` is on the disk."""
-        sync_file(self._path(name))
+        if not self._in_memory:
+            sync_file(self._path(name))
 
     def used(self, name: Atom) -> None:
         """Note that the node ``name`` is here, so that its pin stays. A derived key needs no pin any more."""
@@ -308,15 +320,20 @@ class TrustStore:
             key = self._pins.pop(name, None)
             if key is not None:
                 self._pins[name] = key
-                path = self._path(name)
-                if _last_use(path) < time.time() - DAY:
-                    with contextlib.suppress(OSError):  # such as a read-only directory
-                        os.utime(path)
+                self._mark_used(name)
+
+    def _mark_used(self, name: Atom) -> None:
+        if self._in_memory:
+            self._used_at[name] = time.time()
+        elif _last_use(self._path(name)) < time.time() - DAY:
+            with contextlib.suppress(OSError):  # such as a read-only directory
+                os.utime(self._path(name))
 
     def _unused(self) -> Atom | None:
         """The node that was away for the longest time, if its pin may make room for another."""
         name = next(iter(self._pins))
-        return name if _last_use(self._path(name)) < time.time() - UNUSED_DAYS * DAY else None
+        used_at = self._used_at.get(name) or _last_use(self._path(name))
+        return name if used_at < time.time() - UNUSED_DAYS * DAY else None
 
     def pin(self, name: str, key: bytes) -> None:
         """Trust ``key`` for the node ``name`` from now on. Idempotent.
@@ -344,10 +361,13 @@ class TrustStore:
             )
         if len(atom) > MAX_NAME_ON_DISK:
             raise ConfigError(f"the name {atom[:60]}... is too long to pin: use at most {MAX_NAME_ON_DISK} characters")
-        path = self._path(atom)
-        require_distinct(path)
-        if not self._holds(path, key, atom):
-            write_atomic(path, key, sync=sync)
+        if self._in_memory:
+            self._mark_used(atom)
+        else:
+            path = self._path(atom)
+            require_distinct(path)
+            if not self._holds(path, key, atom):
+                write_atomic(path, key, sync=sync)
         self._pins[atom] = key
 
     def move(self, name: Atom, chain: Chain) -> None:
@@ -366,7 +386,8 @@ class TrustStore:
                 raise AuthError(
                     "key_mismatch", f"the pin of {name} changed during the check of its new key: try again", name
                 )
-            write_atomic(self._path(name), new)
+            if not self._in_memory:
+                write_atomic(self._path(name), new)
             self._pins[name] = new
             _log.warning(
                 "%s has the new key %s, which the pinned key %s endorsed%s: the new key is pinned now",
@@ -385,13 +406,19 @@ class TrustStore:
         """
         with self._lock:
             atom = validate_node_name(name)
-            if name_clash(self._path(atom)):
-                return False
-            remove_file(self._path(atom))
-            sync_directory(self.directory)
+            if not self._in_memory:
+                if name_clash(self._path(atom)):
+                    return False
+                remove_file(self._path(atom))
+                sync_directory(self.directory)
+            self._used_at.pop(atom, None)
             known = self._pins.pop(atom, None) is not None or atom in self._damaged
             self._damaged.discard(atom)
             return known
+
+    def pinned(self, name: Atom) -> bytes | None:
+        """Return the key that is pinned for a node."""
+        return self._pins.get(name)
 
     def pins(self) -> dict[Atom, bytes]:
         """Return a copy of all pins, sorted by name."""

@@ -31,14 +31,20 @@ class DataDir:
 
         with DataDir("data/alice").lock() as data:
             KeyStore(data.keys)
+
+    Args:
+        is_temporary: The system may delete old files in it. The directory itself is then locked as well. That lock
+            outlasts the lock file, and ``systemd-tmpfiles`` spares a locked directory.
     """
 
-    def __init__(self, path: Path | str, *, is_named_after_node: bool = False) -> None:
+    def __init__(self, path: Path | str, *, is_named_after_node: bool = False, is_temporary: bool = False) -> None:
+        self.is_temporary = is_temporary
         self._is_named_after_node = is_named_after_node
         self.path = Path(path)
         self.keys = self.path / "keys"  # The identity and the pins.
         self.quic = self.path / "quic"  # The TLS certificate and its key.
         self._handle: int | None = None
+        self._directory_handle: int | None = None
 
     def lock(self) -> DataDir:
         """Create the directory if necessary, and lock it until ``release`` or the end of ``with``.
@@ -74,7 +80,19 @@ class DataDir:
             raise unusable(path, "write", error) from None
         self._handle = handle
         keep_from_children(self)
+        if self.is_temporary:
+            self._lock_directory()
         return self
+
+    def _lock_directory(self) -> None:
+        try:
+            self._directory_handle = filesystem.open_directory_lock(self.path)
+            filesystem.lock(self._directory_handle)
+        except BlockingIOError:
+            self.release()
+            raise DirectoryInUse(f"the directory {self.path} is in use by another client") from None
+        except OSError as error:  # Some file systems lock no directories.
+            _log.debug("can't lock %s: %s", self.path, error.strerror)
 
     def is_in_use(self) -> bool:
         """Whether a node runs in the directory. This creates and writes nothing."""
@@ -91,13 +109,13 @@ class DataDir:
         return False
 
     def descriptors(self) -> list[int]:
-        return [] if self._handle is None else [self._handle]
+        return [handle for handle in (self._handle, self._directory_handle) if handle is not None]
 
     def release(self) -> None:
         """Unlock the directory. Idempotent."""
-        if self._handle is not None:
-            filesystem.close_locked(self._handle)
-            self._handle = None
+        for handle in self.descriptors():
+            filesystem.close_locked(handle)
+        self._handle = self._directory_handle = None
 
     def __enter__(self) -> DataDir:
         return self if self._handle is not None else self.lock()

@@ -1,8 +1,9 @@
 """``client``: a node for scripts, notebooks and web workers, which needs no name and leaves nothing behind.
 
 Nodes pin the key of each name that they meet. The name of a client contains the fingerprint of its key instead, so no
-node of this library pins it, and nobody else can use the name. The key and the pins of a client are in a temporary
-directory, which goes with the client. The next client removes the directory of a killed one.
+node of this library pins it, and nobody else can use the name. A client starts from a temporary directory,
+which goes with the client. The next client removes the directory of a killed one. The system may clean that directory
+at any time, so a running client has its key and its pins in memory.
 """
 
 from __future__ import annotations
@@ -135,7 +136,7 @@ class Client(Visitor):
         except OSError as error:
             raise ConfigError(f"a client needs a temporary directory: {error.strerror}; set TMPDIR") from None
         stack.callback(self._remove_directory, self._directory)
-        self._data_dir = DataDir(self._directory)
+        self._data_dir = DataDir(self._directory, is_temporary=True)
         if self.options.cluster_secret is None:
             KeyStore(self._data_dir.keys).create(self._identity)
         await super()._start(stack)
@@ -185,5 +186,6 @@ def _remove_left() -> None:
     for directory in Path(tempfile.gettempdir()).glob(f"{PREFIX}*"):
         with contextlib.suppress(ConfigError, OSError):
             if not permissions.other_owner(directory) and time.time() - directory.stat().st_mtime > NEW_S:
-                DataDir(directory).lock().release()  # fails if its client runs; no other client will take it
+                # This fails if its client runs. No other client will take the directory.
+                DataDir(directory, is_temporary=True).lock().release()
                 shutil.rmtree(directory, ignore_errors=True)

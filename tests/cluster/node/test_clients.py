@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -153,6 +154,37 @@ def test_the_next_client_removes_what_a_killed_one_has_left(tmp_path: Path, temp
 
     asyncio.run(main())
     assert not list(temporary.iterdir())
+
+
+@pytest.mark.unix("open files can't be deleted")
+@pytest.mark.parametrize("cleaned", ["its files", "its directory"])
+async def test_a_client_outlives_the_cleaning_of_temporary_files(
+    cluster: Cluster, temporary: Path, cleaned: str
+) -> None:
+    old, new = await cluster.node("old"), await cluster.node("new")
+    async with client(cluster) as worker:
+        await worker.connect(old.name)
+        (directory,) = [temporary / name for name in os.listdir(temporary)]
+        if cleaned == "its directory":
+            shutil.rmtree(directory)
+        else:
+            for file in [path for path in directory.rglob("*") if path.is_file()]:
+                file.unlink()
+            os.utime(directory, (0, 0))
+            async with client(cluster):
+                assert directory.exists(), "the next client takes it for that of a killed one"
+
+        await worker.connect(new.name)
+        await new.rotate_identity()
+        await until(lambda: worker.keys.pins == {node.name: node.keys.public_key for node in (old, new)})
+        await old.stop()
+        impostor = Node(old.name, **cluster.options("impostor"))
+        async with impostor:
+            with pytest.raises(AuthError, match="pinned"):
+                await worker.connect(old.name, impostor.listen_address)
+            assert worker.keys.unpin(old.name)
+            await worker.connect(old.name, impostor.listen_address)
+    assert not os.listdir(temporary)
 
 
 async def test_a_strict_node_lets_in_only_clients_that_it_knows(cluster: Cluster, temporary: Path) -> None:

@@ -48,14 +48,15 @@ class QuicCarrier(Carrier):
     async def prepare(self) -> int:
         self._store = KeyStore(self._data_dir.keys)
         secret = self._secret = ClusterSecret.of(self._options.cluster_secret)
+        in_memory = self._data_dir.is_temporary
         if secret is None:
             self._own_identity = self._store.load_or_create()
             self._chain = self._store.chain(self._own_identity)
-            self.trust = TrustStore(self._data_dir.keys, self._options.trust_mode)
+            self.trust = TrustStore(self._data_dir.keys, self._options.trust_mode, in_memory=in_memory)
         else:
             self._own_identity = secret.identity(self._name)
             self._chain = self._store.chain_to(self._own_identity, self._name)
-            self.trust = TrustStore(self._data_dir.keys, "strict", derived=secret)
+            self.trust = TrustStore(self._data_dir.keys, "strict", derived=secret, in_memory=in_memory)
         self.keys = NodeKeys(lambda: self._own_identity, self.trust)
         self._certificate = certificate.load_or_create(self._data_dir.quic)
         return 4 + secrets.randbelow((1 << 32) - 4)
