@@ -12,7 +12,7 @@ from barrel_p2p.auth import keys as auth_keys
 from barrel_p2p.cluster.election import candidates
 from barrel_p2p.cluster.reminders import copy as reminders
 from barrel_p2p.cluster.reminders import runs
-from barrel_p2p.distribution import logger_proxy
+from barrel_p2p.distribution import key_changes, logger_proxy
 from barrel_p2p.distribution.remote import guests, signals_in, trace_token
 from barrel_p2p.entities import keys as entity_keys
 from barrel_p2p.entities import wire as entity_wire
@@ -87,6 +87,7 @@ LIMITS = {
     "contacts": [contacts.MAX_CONTACTS, dns.MAX_RECORDS, lookup.MAX_ADDRESSES],
     "pins": [auth_keys.MAX_PINS, (auth_keys.UNUSED_DAYS, "days")],
     "endorsements": [endorsement.MAX_LINKS],
+    "key-changes": [key_changes.MAX_BURST, (key_changes.INTERVAL_S, "s")],
     "clock": [(hlc.MAX_AHEAD_MS // 1000, "s")],
     "erlang-subscriptions": [exported.MAX_SUBSCRIPTIONS, exported.MAX_TOPIC, exported.MAX_WAITING],
     "waiting-messages": [(router.MAX_WAIT_S, "s"), in_bytes(Options().send_hard_limit)],

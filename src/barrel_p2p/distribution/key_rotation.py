@@ -2,7 +2,7 @@
 
 Connected nodes of this library get ``{rotated, Chain}`` at the name ``barrel_p2p_keys``. Other nodes learn the new key
 when they connect (``auth.roles``). A handshake that was under way keeps the old key, so that peer is told when its
-channel is up.
+channel is up. ``key_changes`` limits the rate at which the changes of a peer are followed.
 
 The pins of connected peers are marked as used, at first and once a day, so that they never make room for others.
 """
@@ -10,19 +10,21 @@ The pins of connected peers are marked as used, at first and once a day, so that
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
-from typing import TYPE_CHECKING, Any, Final, cast
-from weakref import WeakKeyDictionary
+from typing import TYPE_CHECKING, Any, cast
 
-from barrel_p2p.auth.endorsement import Broken, decode_chain, encode_chain, follow
+from barrel_p2p.auth.endorsement import Broken, Chain, decode_chain, encode_chain, follow
 from barrel_p2p.auth.keys import DAY
 from barrel_p2p.distribution.channel import Channel
+from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.carrier import Carrier
 from barrel_p2p.distribution.connect.connections import Connections, PeerListener
+from barrel_p2p.distribution.key_changes import KeyChanges
 from barrel_p2p.distribution.remote.signals_in import SignalsIn
 from barrel_p2p.errors import BarrelError, ConfigError
 from barrel_p2p.process.runtime import Runtime
-from barrel_p2p.support.clock import wall_ms
+from barrel_p2p.support.clock import LoopClock, Timers, wall_ms
 from barrel_p2p.term.types import Atom
 
 if TYPE_CHECKING:
@@ -32,7 +34,6 @@ log = logging.getLogger("barrel_p2p.keys")
 
 NAME = Atom("barrel_p2p_keys")
 ROTATED = Atom("rotated")
-MAX_CHANGES: Final = 16  # of a peer's key on one channel; each costs a write to the disk
 
 
 class KeyRotation(PeerListener):
@@ -43,7 +44,8 @@ class KeyRotation(PeerListener):
         self._connections = connections
         self._runtime = runtime
         self._marker: asyncio.TimerHandle | None = None
-        self._changes: WeakKeyDictionary[Channel, int] = WeakKeyDictionary()  # that peers reported
+        self._changes: dict[Channel, KeyChanges] = {}  # from a peer's first change until its channel closes
+        self._turns = Timers(LoopClock(runtime.loop))  # of those channels whose changes wait
         if self._carrier is not None:
             signals_in.deliver_to(NAME, self._received)
 
@@ -65,6 +67,13 @@ class KeyRotation(PeerListener):
         if keys is not None and channel.proven is not None and channel.proven.own_key not in (b"", keys.public_key):
             self._tell(channel)  # the key has changed during its handshake
 
+    def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
+        """Follow all changes that wait, because the next handshake shows only the last ones."""
+        self._turns.cancel(channel)
+        changes = self._changes.pop(channel, None)
+        while changes is not None and changes.is_waiting:
+            self._follow_waiting(channel.name, changes)
+
     def _mark_pins(self) -> None:
         for channel in self._connections.channels.values():
             if channel.public_key is not None:
@@ -79,19 +88,52 @@ class KeyRotation(PeerListener):
         """A peer has a new key. We pin it if the pinned key endorses it."""
         match message:
             case (Atom() as what, bytes() as data) if what == ROTATED and channel.public_key is not None:
-                self._changes[channel] = self._changes.get(channel, 0) + 1
-                why = None if self._changes[channel] > MAX_CHANGES else self._follow(channel.name, data)
-                if why is not None:
-                    text = "%s says that it has a new key, but %s; its pin stays"
-                    log.warning(text, channel.name, why, extra={"peer": channel.name})
+                changes = self._changes.setdefault(channel, KeyChanges())
+                now = self._runtime.loop.time()
+                if changes.is_waiting or now < changes.next_turn:
+                    self._defer(channel, changes, data)
+                else:
+                    changes.spend(now)
+                    self._follow_now(channel.name, data)
 
-    def _follow(self, name: Atom, data: bytes) -> str | None:
+    def _follow_now(self, name: Atom, data: bytes) -> None:
+        try:
+            why = self._move_pin(name, decode_chain(data))
+        except ValueError as error:
+            why = str(error)
+        if why is not None:
+            _warn(name, why)
+
+    def _defer(self, channel: Channel, changes: KeyChanges, data: bytes) -> None:
+        """Bytes that are no chain get no warning here, because the peer has used up its budget."""
+        with contextlib.suppress(ValueError):
+            chain = decode_chain(data)
+            if chain and not changes.defer(chain, self._quic().trust.pinned(channel.name)):
+                text = "%s changes its key faster than this node follows. If it is refused later, unpin it here"
+                log.warning(text, channel.name, extra={"peer": channel.name})
+        self._await_turn(channel, changes)
+
+    def _await_turn(self, channel: Channel, changes: KeyChanges) -> None:
+        if changes.is_waiting and channel not in self._turns:
+            self._turns.start_at(channel, changes.next_turn, self._take_turn, channel, changes)
+
+    def _take_turn(self, channel: Channel, changes: KeyChanges) -> None:
+        changes.spend(self._runtime.loop.time())
+        self._follow_waiting(channel.name, changes)
+        self._await_turn(channel, changes)
+
+    def _follow_waiting(self, name: Atom, changes: KeyChanges) -> None:
+        why = self._move_pin(name, changes.take())
+        if why is not None:
+            changes.give_up()
+            _warn(name, why)
+
+    def _move_pin(self, name: Atom, chain: Chain) -> str | None:
         """Move the pin of a peer along its endorsements. Return why not, or None."""
         keys = self._quic().keys
         assert keys is not None
-        pinned = keys.pins.get(name)
+        pinned = self._quic().trust.pinned(name)
         try:
-            chain = decode_chain(data)
             if pinned is None:
                 return "none is pinned for it"
             if not chain:
@@ -121,3 +163,7 @@ class KeyRotation(PeerListener):
         if self._carrier is None:
             raise ConfigError(f"{self._runtime.name} has no keys to change: its carrier is inet_tcp or inet_tls")
         return self._carrier
+
+
+def _warn(peer: Atom, why: str) -> None:
+    log.warning("%s says that it has a new key, but %s; its pin stays", peer, why, extra={"peer": peer})

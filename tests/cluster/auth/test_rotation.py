@@ -14,11 +14,12 @@ from typing import Any
 import pytest
 
 from barrel_p2p import Atom, AuthError, Node, monitor, receive, send
-from barrel_p2p.auth.endorsement import LIFETIME_MS, Endorsement, encode_chain, endorse
+from barrel_p2p.auth.endorsement import LIFETIME_MS, MAX_LINKS, Endorsement, encode_chain, endorse
 from barrel_p2p.auth.keys import Identity
-from barrel_p2p.distribution import key_rotation
+from barrel_p2p.distribution import key_changes, key_rotation
 from barrel_p2p.distribution.connect import carrier_quic
 from barrel_p2p.distribution.key_rotation import NAME, ROTATED
+from barrel_p2p.support.clock import wall_ms
 from harness.cluster import Cluster, new_cluster
 from harness.internals import kernel_of, runtime_of
 from harness.waiting import until
@@ -163,9 +164,10 @@ async def test_a_key_that_nobody_endorses_is_refused_as_ever(
 
 
 async def test_what_a_member_says_of_its_key_on_a_live_channel_is_checked(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An endorsement may be forged, expired, replayed or for another node. The pin and the channel stay."""
+    monkeypatch.setattr(key_changes, "INTERVAL_S", 3600)
 
     with caplog.at_level(logging.WARNING, "barrel_p2p.keys"):
         async with new_cluster(tmp_path) as cluster, AsyncExitStack() as stack:
@@ -210,11 +212,40 @@ async def test_what_a_member_says_of_its_key_on_a_live_channel_is_checked(
                 channel.send_to_name(runtime_of(alice).pid, NAME, (ROTATED, replay))
             assert await alice.ping(bob.name) and knows(bob, alice)
 
-            for _ in range(100):  # a few changes are accepted, then the node ignores the member
+            for _ in range(100):  # a few changes are checked at once, and the others wait
                 new = Identity.generate()
                 channel.send_to_name(runtime_of(alice).pid, NAME, (ROTATED, encode_chain([link(mine, new)])))
             assert await alice.ping(bob.name) and knows(bob, alice)
-    assert caplog.text.count("its pin stays") <= 16
+    assert caplog.text.count("its pin stays") <= key_changes.MAX_BURST
+
+
+def tell_changes(node: Node, peer: Node, key: Identity, count: int) -> Identity:
+    """Send what ``count`` calls of ``rotate_identity`` would, without their writes. Return the last key."""
+    chain: list[Endorsement] = []
+    for _ in range(count):
+        old, key = key, Identity.generate()
+        signers = {"sign_old": old.sign, "sign_new": key.sign}
+        chain.append(endorse(node.name, old=old.public_key, new=key.public_key, time=wall_ms(), **signers))
+        message = (ROTATED, encode_chain(chain[-MAX_LINKS:]))
+        kernel_of(node).channels[peer.name].send_to_name(runtime_of(node).pid, NAME, message)
+    return key
+
+
+@pytest.mark.parametrize("catches_up", ["in its turn", "when the channel closes"])
+async def test_a_peer_follows_any_number_of_changes_at_a_limited_rate(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, catches_up: str
+) -> None:
+    monkeypatch.setattr(key_changes, "MAX_BURST", 2)
+    monkeypatch.setattr(key_changes, "INTERVAL_S", 0.05 if catches_up == "in its turn" else 3600)
+    alice, bob = await cluster.node("alice"), await cluster.node("bob")
+    await bob.connect(alice.name)
+    last = tell_changes(alice, bob, kernel_of(alice).carrier._own_identity, 2 + 2 * MAX_LINKS + 1)
+    assert await alice.ping(bob.name)
+    if catches_up == "when the channel closes":
+        assert caplog.text.count("the new key is pinned now") == 2
+        bob.disconnect(alice.name)
+    await until(lambda: bob.keys.pins[alice.name] == last.public_key)
+    assert "its pin stays" not in caplog.text
 
 
 async def test_a_new_certificate_is_used_at_once_and_live_channels_stay(cluster: Cluster) -> None:
