@@ -155,5 +155,5 @@ class PastExchange:
             for peer in lacking:
                 self._send(peer, "past", checksum, rows)
 
-    def _rows_of(self, days: Iterable[int]) -> dict[Atom, tuple[int, ...]]:
+    def _rows_of(self, days: Iterable[int]) -> bytes:
         return write_past(self._state.seen.rows(self._past.of_days(days)))

@@ -1,20 +1,27 @@
 """Version vectors as terms, and the check of those that other nodes send.
 
 A vector is ``#{Node => {Heard, From, To}}``, with three timestamps. ``{Heard}`` is a writer whose writes were not seen.
-Past rows come by the thousand, so they have each stamp as one integer, which halves their size.
+Past rows come by the thousand. So they have each stamp as one integer, and travel as a compressed term in a binary.
 """
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final
 
+from barrel_p2p.errors import DecodeError
 from barrel_p2p.replication.digests import read_numbers
 from barrel_p2p.replication.hlc import from_term, to_term
 from barrel_p2p.replication.version_vector import MAX_WRITERS, NOTHING, Row
+from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.types import Atom
 
 ABRIDGED: Final = Atom("abridged")
+MAX_ROW_BYTES: Final = 1100  # a name of 255 characters with four bytes each, and three stamps
+
+_COMPRESSED: Final = bytes([131, 80])  # begins a compressed term, before its size
+_CODEC: Final = Codec(max_bytes=MAX_WRITERS * MAX_ROW_BYTES)
 
 
 def write_vector(rows: Iterable[Row]) -> dict[Atom, tuple[Any, ...]]:
@@ -29,12 +36,18 @@ def read_vector(vector: Any, latest_ms: int) -> Iterator[Row]:
     return _read_rows(vector, latest_ms, from_term)
 
 
-def write_past(rows: Iterable[Row]) -> dict[Atom, tuple[int, ...]]:
-    return {node: (heard,) if span == NOTHING else (heard, *span) for node, span, heard in rows}
+def write_past(rows: Iterable[Row]) -> bytes:
+    term = {node: (heard,) if span == NOTHING else (heard, *span) for node, span, heard in rows}
+    body = _CODEC.encode(term)[1:]
+    return _COMPRESSED + len(body).to_bytes(4, "big") + zlib.compress(body, level=1)
 
 
-def read_past(rows: Any, latest_ms: int) -> Iterator[Row]:
+def read_past(data: Any, latest_ms: int) -> Iterator[Row]:
     """As ``read_vector``, for the result of ``write_past``."""
+    try:
+        rows = _CODEC.decode(data) if data.__class__ is bytes else None
+    except DecodeError:
+        rows = None
     return _read_rows(rows, latest_ms, _packed_stamp)
 
 

@@ -1,5 +1,7 @@
 """Gives simulated nodes the past of an old cluster, so that no test needs to live through it."""
 
+from random import Random
+
 from barrel_p2p.disk.store import Store
 from barrel_p2p.replication.hlc import DAY, pack
 from barrel_p2p.replication.service import Replication
@@ -14,10 +16,12 @@ YEAR = 365 * PODS_PER_DAY  # past members
 
 def past_members(count, wall_ms):
     """The rows of pods that have each lived for a day. The last ones have ended two days ago."""
+    rng = Random(1)  # Regular names and times would compress better than real ones.
     for number in range(count):
-        end = pack(wall_ms) - 2 * DAY - number * DAY // PODS_PER_DAY
-        name = f"shop-{number * 2654435761 % 16**10:010x}@10.1.{number >> 8}.{number & 255}"
-        yield Atom(name), (end - DAY, end), end
+        end = pack(wall_ms - rng.randrange(1000_000)) - 2 * DAY - number * DAY // PODS_PER_DAY
+        start = end - DAY - pack(rng.randrange(1000_000))
+        name = f"shop-{rng.randbytes(5).hex()}-{rng.randbytes(3).hex()}@10.1.{rng.randrange(256)}.{rng.randrange(256)}"
+        yield Atom(name), (start, end), end
 
 
 def states_with_past(host):

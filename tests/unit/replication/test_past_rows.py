@@ -77,7 +77,7 @@ class Copies:
         return {node: (span, heard) for node, span, heard in self.states[name].seen.items() if node not in NAMES}
 
     def past_rows_sent(self, receiver: Atom) -> int:
-        return sum(len(message[3]) for to, message in self.sent if to == receiver and message[0] == "past")
+        return sum(len(decode(message[3])) for to, message in self.sent if to == receiver and message[0] == "past")
 
 
 def random_rows(rng: Random) -> list[Any]:
@@ -211,7 +211,7 @@ def test_a_replica_that_closes_sends_nothing_to_peers_that_have_its_past() -> No
 
 @pytest.mark.parametrize("kind", ["past_wanted", "past"])
 @pytest.mark.parametrize(
-    "junk", [None, b"x", bytes(8), -1, [1], {A: (1, 2)}, {Atom("x@h"): (-1,)}, {1: (1,)}], ids=repr
+    "junk", [None, b"x", bytes(8), -1, *map(encode, [[1], {C: (1, 2)}, {Atom("x@h"): (-1,)}])], ids=repr
 )
 def test_junk_in_the_exchange_changes_nothing(kind: str, junk: Any) -> None:
     copies = Copies()
