@@ -19,7 +19,9 @@ from barrel_p2p.term.node_name import validate_node_name, validate_node_pattern
 MIN_SECRET: Final = 32  # characters of a cluster secret; strangers see public keys, and could guess a short one
 DEFAULT_COOKIE = "barrel_p2p"  # the default of the Erlang library
 MAX_COOKIE: Final = 255  # characters
-SECRETS: Final = frozenset({"cookie", "cluster_secret", "entity_store"})  # never in an error, a log or a repr
+COOKIES: Final = ("cookie", "second_cookie")
+SECRETS_WITH_FILES: Final = (*COOKIES, "cluster_secret")  # each has a second option, which ends with ``_file``
+SECRETS: Final = frozenset({*SECRETS_WITH_FILES, "entity_store"})  # never in an error, a log or a repr
 # A URL, a setting that has slipped into the value of another, or a word as long as a cluster secret.
 _MAY_BE_SECRET: Final = re.compile(
     rf"(?i)://|(cookie|secret|entity.store|password)\w*\W*[=:\s]|[\w+/=]{{{MIN_SECRET}}}"
@@ -165,6 +167,10 @@ class Options(MembershipOptions):
     good one."""
     cookie_file: str | Path | None = None
     """File to read the cookie from, such as Erlang's ``~/.erlang.cookie``. Only its owner may have access to it."""
+    second_cookie: str | None = field(default=None, repr=False)
+    """Another cookie that this node accepts while you change the cookie. The node dials only with ``cookie``."""
+    second_cookie_file: str | Path | None = None
+    """File to read ``second_cookie`` from. Only its owner may have access to it."""
     cluster_secret: str | None = field(default=None, repr=False)
     """Secret from which each node derives the keys of all members, so nobody needs pins. It needs QUIC and at least 32
     characters, and implies ``strict``. Given two secrets with a space between them, a node uses the first and accepts
@@ -254,7 +260,7 @@ class Options(MembershipOptions):
                 hint = f"; did you mean {near[0]!r}?" if near else f"; known options: {', '.join(known)}"
                 raise ConfigError(f"Node has no option {name!r}{hint}", name)
         options = cls(**given)
-        for name in ("cookie", "cluster_secret"):
+        for name in SECRETS_WITH_FILES:
             file = getattr(options, f"{name}_file")
             if file is not None:
                 if name in given:
@@ -275,6 +281,12 @@ class Options(MembershipOptions):
         if options.published is None:
             options = replace(options, published=options.proto_dist == "barrel_p2p")
         return options
+
+    @property
+    def cookies(self) -> dict[str, str]:
+        """The cookies that let a peer in, by the names of their options."""
+        second = {} if self.second_cookie is None else {"second_cookie": self.second_cookie}
+        return {"cookie": self.cookie, **second}
 
     @property
     def over_tcp(self) -> bool:
@@ -353,8 +365,9 @@ class Options(MembershipOptions):
                 case (str(), int(port)) if isinstance(address, tuple) and 0 < port <= 65535:
                     continue
             raise ConfigError(f"peers[{name!r}] must be (host, port), not {shown_value(address)}", "peers")
-        if not isinstance(self.cookie, str) or not 0 < len(self.cookie) <= MAX_COOKIE:
-            raise ConfigError(f"cookie must be a text of 1 to {MAX_COOKIE} characters", "cookie")  # without the value
+        for name, cookie in self.cookies.items():
+            if not isinstance(cookie, str) or not 0 < len(cookie) <= MAX_COOKIE:
+                raise ConfigError(f"{name} must be a text of 1 to {MAX_COOKIE} characters", name)  # without the value
         secret = self.cluster_secret
         if secret is not None:
             good = isinstance(secret, str) and min(map(len, secret.split() or [""])) >= MIN_SECRET
@@ -370,6 +383,9 @@ class Options(MembershipOptions):
                 "cookie=",
                 "cookie_only_nodes",
             )
+        if self.cookie_only_nodes and self.second_cookie == DEFAULT_COOKIE:
+            text = "cookie_only_nodes lets nodes in with a cookie alone, and second_cookie is the public default"
+            raise ConfigError(f"{text}: remove it", "second_cookie")
         if self.send_high_water >= self.send_hard_limit:
             raise ConfigError(
                 f"send_high_water ({self.send_high_water}) must be below send_hard_limit ({self.send_hard_limit})",
@@ -412,7 +428,7 @@ def _read_secret(name: str, path: Path) -> str:
         secret = read_secret(path, name.replace("_", " "))
     except ConfigError as error:
         raise ConfigError(str(error), option) from None
-    if name == "cookie":
+    if name in COOKIES:
         if len(secret) > MAX_COOKIE or "\n" in secret:
             raise ConfigError(f"{path} must contain one line of 1 to {MAX_COOKIE} characters", option)
         if secret[0].isspace() or "\t" in secret:

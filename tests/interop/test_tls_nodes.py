@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import shutil
 import socket
 import ssl
 import time
+from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +21,7 @@ from barrel_p2p import Atom, ConfigError, HandshakeError, Node, receive, self_pi
 from barrel_p2p._native import DistStream
 from barrel_p2p.distribution.connect import handshake_wire as wire
 from barrel_p2p.distribution.flags import DEFAULT
+from barrel_p2p.net import tls_files, tls_renewal
 from barrel_p2p.net.tls_files import is_named, load
 from barrel_p2p.term.codec import Codec
 from harness.distribution.tcp_peer import Peer, tcp_node
@@ -184,3 +187,56 @@ def test_records_that_the_handshake_has_left_go_out_as_they_are(ca: Authority) -
         assert stream.queued == len(hello)
         stream.flush()
         assert theirs.recv(4096) == hello and stream.queued == 0
+
+
+def renew(options: dict[str, Any], issued: dict[str, Any], *files: str) -> None:
+    for file in files:
+        options[file].write_bytes(issued[file].read_bytes())
+
+
+async def test_new_connections_use_the_files_as_they_are_then(
+    epmd: Epmd, tmp_path: Path, ca: Authority, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ours, new_ca = ca.issue(), Authority(tmp_path, "new")
+    renewed = new_ca.issue()
+    ours["tls_ca_file"] = Path(shutil.copy(ca.file, tmp_path / "cas.pem"))
+    monkeypatch.chdir(tmp_path)
+    relative = {option: file.name for option, file in ours.items() if option.endswith("_file")}
+    async with (
+        tcp_node(epmd, tmp_path, "alice@127.0.0.1", **ours | relative) as alice,
+        tcp_node(epmd, tmp_path, BOB, **ca.issue()) as bob,
+        tcp_node(epmd, tmp_path, "carol@127.0.0.1", **new_ca.issue()) as carol,
+    ):
+        monkeypatch.chdir(tmp_path.parent)
+
+        async def connect_both_ways(peer: Node) -> None:
+            for dialer, acceptor in ((alice, peer), (peer, alice)):
+                dialer.disconnect(acceptor.name)
+                await until(lambda: alice.name not in peer.nodes() and peer.name not in alice.nodes())
+                await dialer.connect(acceptor.name)
+
+        for half_renewed in (lambda: renew(ours, renewed, "tls_cert_file"), ours["tls_cert_file"].unlink):
+            half_renewed()
+            await connect_both_ways(bob)
+        assert caplog.text.count("use the former TLS files") == 1
+
+        renew(ours, renewed, "tls_cert_file", "tls_key_file", "tls_ca_file")
+        await connect_both_ways(carol)
+        assert await alice.ping(bob.name), "an open connection stays"
+
+
+def test_a_certificate_that_was_not_valid_yet_is_taken_later(ca: Authority, monkeypatch: pytest.MonkeyPatch) -> None:
+    class Tomorrow(datetime):
+        @classmethod
+        def now(cls, tz: Any = None) -> Any:
+            return datetime.now(tz) + timedelta(days=1.5)
+
+    monkeypatch.setattr(tls_renewal, "RETRY_S", 0)
+    ours = ca.issue()
+    files = tls_renewal.TlsFiles(ours["tls_cert_file"], ours["tls_key_file"], ours["tls_ca_file"])
+    first = files.current()
+    renew(ours, ca.issue(days=(1, 3)), "tls_cert_file", "tls_key_file")
+    assert files.current() is first
+    monkeypatch.setattr(tls_files, "datetime", Tomorrow)
+    second = files.current()
+    assert second is not first and files.current() is second

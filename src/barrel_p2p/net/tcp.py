@@ -49,11 +49,15 @@ class TcpTransport(Transport):
 
     Args:
         on_accept: Called with each inbound connection. It must set the handler.
-        tls: Makes all connections use TLS.
+        tls: Makes all connections use TLS. It returns the settings for each new connection.
     """
 
     def __init__(
-        self, options: Options, on_accept: Callable[[TcpConnection], None], *, tls: _native.TlsConfig | None
+        self,
+        options: Options,
+        on_accept: Callable[[TcpConnection], None],
+        *,
+        tls: Callable[[], _native.TlsConfig] | None,
     ) -> None:
         super().__init__(options.codec(), options.codec(exact_empty_str=True), options.busy_wait_us, log)
         self._options = options
@@ -217,6 +221,6 @@ class TcpTransport(Transport):
         else:
             from barrel_p2p.net.tls_connection import TlsConnection  # certificates take long to import
 
-            connection = TlsConnection(sock, self, self._options, self._tls, dialled)
+            connection = TlsConnection(sock, self, self._options, self._tls(), dialled)
         self._connections.add(connection)
         return connection

@@ -25,7 +25,7 @@ from barrel_p2p.errors import ConfigError
 from barrel_p2p.node import values
 from barrel_p2p.node.node_options import NodeOptions
 from barrel_p2p.node.settings import Setting, settings_of
-from barrel_p2p.options import HIDDEN, Options, shown_value
+from barrel_p2p.options import HIDDEN, SECRETS_WITH_FILES, Options, shown_value
 from barrel_p2p.options import SECRETS as SECRETS
 from barrel_p2p.support.private_frames import private_frames
 
@@ -60,7 +60,7 @@ class CommandOptions:
 SETTINGS: Final = settings_of(CommandOptions) + settings_of(Options)
 _TABLE = {setting.name: setting for setting in SETTINGS}
 #: Each replaces the other of an earlier place.
-_ALTERNATIVES: Final = (frozenset({"cookie", "cookie_file"}), frozenset({"cluster_secret", "cluster_secret_file"}))
+_ALTERNATIVES: Final = tuple(frozenset({name, f"{name}_file"}) for name in SECRETS_WITH_FILES)
 _ONLY_FOR_ONE: Final = ("data_dir", "listen_port", "ready_file")
 
 

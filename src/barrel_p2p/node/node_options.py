@@ -68,6 +68,10 @@ class NodeOptions(TypedDict, total=False):
     good one."""
     cookie_file: str | Path | None
     """File to read the cookie from, such as Erlang's ``~/.erlang.cookie``. Only its owner may have access to it."""
+    second_cookie: str | None
+    """Another cookie that this node accepts while you change the cookie. The node dials only with ``cookie``."""
+    second_cookie_file: str | Path | None
+    """File to read ``second_cookie`` from. Only its owner may have access to it."""
     cluster_secret: str | None
     """Secret from which each node derives the keys of all members, so nobody needs pins. It needs QUIC and at least 32
     characters, and implies ``strict``. Given two secrets with a space between them, a node uses the first and accepts

@@ -21,7 +21,7 @@ from barrel_p2p.disk.text import BOM
 from barrel_p2p.errors import ConfigError, InternalError
 from barrel_p2p.node import values
 from barrel_p2p.node.values import NONE
-from barrel_p2p.options import SECRETS, Options, shown_value
+from barrel_p2p.options import COOKIES, SECRETS, SECRETS_WITH_FILES, Options, shown_value
 
 log = logging.getLogger("barrel_p2p.node")
 
@@ -96,7 +96,7 @@ class Setting:
 def options_of(arguments: Mapping[str, Any]) -> Options:
     """Read and check the keyword arguments of ``Node``. Raises ConfigError."""
     options = Options.of(read_arguments(arguments))
-    for name in ("cookie", "cluster_secret"):
+    for name in SECRETS_WITH_FILES:
         secret = getattr(options, name) or ""
         if part := _stray_part(name, secret) or _syntax_around(secret):
             log.warning("the %s is used with %s around it: nodes that lack this part can't connect", name, part)
@@ -122,6 +122,8 @@ def _argument(setting: Setting, value: Any) -> Any:
         return value
     if setting.kind.is_flag and not (isinstance(value, str) and value):
         return bool(value)
+    if setting.name == "second_cookie" and _means_none(setting.name, value):
+        return None
     if value == NONE and (setting.name in SECRETS or os.path.isdir(NONE)):
         return value
     read = setting.read(value, setting.name)
@@ -132,7 +134,7 @@ def _stray_part(name: str, secret: str) -> str | None:
     """Name an invisible part that counts in this secret, but wouldn't in its file."""
     if secret.startswith(BOM):
         return "a byte order mark"
-    if name == "cookie" and secret != secret.strip():  # white space only separates cluster secrets
+    if name in COOKIES and secret != secret.strip():  # white space only separates cluster secrets
         return "a line end" if secret != secret.strip("\r\n") else "white space"
     return None
 
@@ -183,8 +185,8 @@ def _kind(hint: Any, name: str) -> Kind | None:
         return Kind("|".join(args), f"{', '.join(args[:-1])} or {args[-1]}", partial(values.choice, args))
     if type(None) in args:
         kind = _kind(reduce(or_, (arg for arg in args if arg is not type(None))), name)
-        return None if kind is None else _or_none(kind, exactly=name in SECRETS)
-    if name in ("cookie", "cluster_secret"):  # each character counts between two nodes
+        return None if kind is None else _or_none(kind, partial(_means_none, name))
+    if name in SECRETS_WITH_FILES:  # each character counts between two nodes
         return Kind("TEXT", "a text", values.exact_text)
     if hint in _KINDS:
         return _KINDS[hint]
@@ -192,11 +194,16 @@ def _kind(hint: Any, name: str) -> Kind | None:
     raise InternalError(f"an option of type {hint} can't be written as text: give node/settings.py a kind for it")
 
 
-def _or_none(kind: Kind, *, exactly: bool) -> Kind:
-    """A template writes ``None`` for a missing value. That must not switch off a secret, so it needs ``exactly``."""
+def _means_none(name: str, value: Any) -> bool:
+    """A template writes ``None`` for a missing value. That word must not switch off a secret, nor let a peer in."""
+    if name == "second_cookie":
+        return value is None or (isinstance(value, str) and values.bare(value).lower() == NONE)
+    return bool(value == NONE) if name in SECRETS else values.is_none(value)
 
+
+def _or_none(kind: Kind, means_none: Callable[[Any], bool]) -> Kind:
     def read(value: Any) -> Any:
-        return None if (value == NONE if exactly else values.is_none(value)) else kind.read(value)
+        return None if means_none(value) else kind.read(value)
 
     return replace(kind, allowed=f"{kind.allowed}, or {NONE}", read=read)
 

@@ -234,6 +234,7 @@ class Carrier(ABC):
         handshake = HandshakeConfig(
             name=self._name,
             cookie=options.cookie,
+            second_cookie=options.second_cookie,
             creation=creation,
             flags=flags if options.published else flags & ~Flags.PUBLISHED,
             framing=framing,
@@ -249,21 +250,29 @@ class Carrier(ABC):
         host = self._options.listen_host or await self._host_of_name()
         if self._options.cluster_secret is not None:
             return host  # the keys keep strangers out
-        if self._options.cookie == DEFAULT_COOKIE:
+        for option, cookie in self._options.cookies.items():
+            self._warn_of_weak_cookie(option, cookie, host)
+        return host
+
+    def _warn_of_weak_cookie(self, option: str, cookie: str, host: str) -> None:
+        if cookie == DEFAULT_COOKIE and option == "second_cookie":
+            text = "%s has the default cookie as its second_cookie, so anybody can connect: remove it after the change"
+            log.warning(text, self._name)
+        elif cookie == DEFAULT_COOKIE:
             log.warning(
                 "%s has the default cookie, which is public: set a cookie of your own, so that only your nodes can "
                 "connect (`barrel cookie` makes one)",
                 self._name,
             )
-        elif len(self._options.cookie) < GOOD_COOKIE and not listen_ip(host).is_loopback:
+        elif len(cookie) < GOOD_COOKIE and not listen_ip(host).is_loopback:
             log.warning(
-                "%s listens on %s, and its cookie has fewer than %d characters. Nodes that it dials and readers of TCP "
+                "%s listens on %s, and its %s has fewer than %d characters. Nodes that it dials and readers of TCP "
                 "traffic could guess the cookie: make a long one with `barrel cookie`",
                 self._name,
                 host,
+                option,
                 GOOD_COOKIE,
             )
-        return host
 
     async def _host_of_name(self) -> str:
         """Return the IP address in the node's name. A host name can belong to any address of this host, so take all."""

@@ -6,6 +6,7 @@ one of our CAs. As in OTP, only the dialer compares the peer's certificate with 
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import Any
 
@@ -72,6 +73,9 @@ class TcpCarrier(Carrier):
                 "set cookie= or cookie_file= (BARREL_COOKIE, --cookie-file)",
                 "cookie",
             )
+        if options.second_cookie == DEFAULT_COOKIE:
+            text = f"over {options.proto_dist} second_cookie must not be the public default: remove it"
+            raise ConfigError(text, "second_cookie")
         self._transport = TcpTransport(options, self._accept, tls=self._load_tls() if self._uses_tls else None)
         self._address = self._transport.listen(await self._listen_host(), options.listen_port)
         self._registration = Registration(
@@ -79,12 +83,13 @@ class TcpCarrier(Carrier):
         )
         return await self._registration.open()
 
-    def _load_tls(self) -> TlsConfig:
-        from barrel_p2p.net import tls_files  # certificates take long to import
+    def _load_tls(self) -> Callable[[], TlsConfig]:
+        from barrel_p2p.net.tls_renewal import TlsFiles  # certificates take long to import
 
         options = self._options
         assert options.tls_cert_file is not None and options.tls_ca_file is not None
-        return tls_files.load(options.tls_cert_file, options.tls_key_file or options.tls_cert_file, options.tls_ca_file)
+        key_file = options.tls_key_file or options.tls_cert_file
+        return TlsFiles(options.tls_cert_file, key_file, options.tls_ca_file).current
 
     async def start(self, creation: int, owner: HandshakeOwner, make_channel: MakeChannel) -> Address:
         assert self._transport is not None

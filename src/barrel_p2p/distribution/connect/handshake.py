@@ -75,6 +75,7 @@ class HandshakeConfig(Struct, frozen=True):
         announcement: What we understand. None: we announce nothing, and refuse no release.
         max_message: The option, which goes into the announcement.
         started_at: When the node started, for the uptime in the announcement.
+        second_cookie: A dialer may prove this one instead of ``cookie``.
 
     Raises:
         ConfigError: An Erlang cookie can't have these characters, or the creation is out of range.
@@ -89,12 +90,12 @@ class HandshakeConfig(Struct, frozen=True):
     announcement: Announcement | None = None
     max_message: int | None = None
     started_at: float | None = None
+    second_cookie: str | None = None
 
     def __post_init__(self) -> None:
-        try:
-            self.cookie.encode("latin-1")
-        except UnicodeEncodeError:
-            raise ConfigError("the cookie may have only characters up to U+00FF, as in Erlang") from None
+        for option, cookie in (("cookie", self.cookie), ("second_cookie", self.second_cookie or "")):
+            if any(character > "\xff" for character in cookie):
+                raise ConfigError(f"the {option} may have only characters up to U+00FF, as in Erlang")
         if not 0 < self.creation < 1 << 32:
             raise ConfigError(f"a creation must be a positive 32-bit number, not {self.creation}")
 
@@ -108,6 +109,10 @@ class HandshakeConfig(Struct, frozen=True):
 
     def digest(self, challenge: int) -> bytes:
         return wire.digest(self.cookie.encode("latin-1"), challenge)
+
+    def with_second_cookie(self) -> HandshakeConfig | None:
+        """Return these settings with the second cookie as the only one, if there is one."""
+        return None if self.second_cookie is None else replace(self, cookie=self.second_cookie, second_cookie=None)
 
 
 class PeerNamed(Struct, frozen=True):
@@ -163,6 +168,7 @@ class _Handshake(ByteMachine[PeerNamed | Connected]):
             raise ValueError("a challenge must have 4 bytes")
         super().__init__(now + config.setup_time)
         self.pause: float = PAUSE if config.framing is Framing.RAW else 0.0
+        self.used_second_cookie = False
         self._config = config
         self._challenge = int.from_bytes(challenge, "big")
         self._state = state
@@ -267,8 +273,8 @@ class _Handshake(ByteMachine[PeerNamed | Connected]):
         width = self._config.framing.value
         self._out.append(len(message).to_bytes(width, "big") + message if width else message)
 
-    def _proves(self, proof: bytes) -> bool:
-        return hmac.compare_digest(proof, self._config.digest(self._challenge))
+    def _proves(self, proof: bytes, config: HandshakeConfig) -> bool:
+        return hmac.compare_digest(proof, config.digest(self._challenge))
 
     def _bad_cookie(self) -> None:
         self._fail("bad_cookie", f"{self._who} has another cookie. Give both nodes the same cookie.{self._stray_space}")
@@ -399,7 +405,7 @@ class HandshakeDialer(_Handshake):
             self.deadline = now + self._config.setup_time
 
     def _on_ack(self, message: Ack, now: float) -> None:
-        if self._proves(message.digest):
+        if self._proves(message.digest, self._config):
             self._proven(now)
         else:
             self._bad_cookie()
@@ -523,11 +529,14 @@ class HandshakeAcceptor(_Handshake):
         self.deadline = now + config.setup_time
 
     def _on_answer(self, message: Answer, now: float) -> None:
-        if self._proves(message.digest):
-            self._ack = wire.ack(self._config.digest(message.challenge))
-            self._proven(now)
-        else:
-            self._bad_cookie()
+        """The ack proves the cookie that the dialer has proven, so it never learns anything about the other one."""
+        for config in (self._config, self._config.with_second_cookie()):
+            if config is not None and self._proves(message.digest, config):
+                self.used_second_cookie = config is not self._config
+                self._ack = wire.ack(config.digest(message.challenge))
+                self._proven(now)
+                return
+        self._bad_cookie()
 
     def _on_announcement(self, announced: Announcement | None, now: float) -> None:
         """The ack has waited until now, so that the dialer's channel never comes up before ours.
