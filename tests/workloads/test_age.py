@@ -34,10 +34,11 @@ class Bytes:
     idle_disk_per_s: float
     write: float
     reminder: float
+    join: float  # to and from a new pod in its first seconds
 
 
 #: How many times as high as on the second day each may be.
-BUDGET = Bytes(idle_traffic_per_s=1.25, idle_disk_per_s=2, write=1.25, reminder=1.25)
+FACTORS = {"idle_traffic_per_s": 1.25, "idle_disk_per_s": 2, "write": 1.25, "reminder": 1.25}
 
 
 def stock_of(node):
@@ -49,9 +50,8 @@ class AgingCluster:
         self._world = world
         self._disk_writes = disk_writes
         self._steady = world.host("shop")
-        self._shop = Shop(quorum=3, entity_hosts=world.hosts, bulk=b"")
+        self._shop = Shop(quorum=4, entity_hosts=world.hosts, bulk=b"")
         self._pods = []
-        self.join_bytes = 0  # that the last pod has received and sent in its first seconds
 
     @property
     def hosts(self):
@@ -68,12 +68,10 @@ class AgingCluster:
 
     async def _start_pod(self):
         pod = new_host(self._world, f"shop-{self._world.rng.randbytes(5).hex()}")
-        with self._traffic(lambda sender, receiver, _: pod.name in (sender, receiver)) as sent:
-            await pod.start(self._program, contact_nodes=[self._steady.name])
-            await self._world.until(lambda: pod.node.ready)
-            await asyncio.sleep(3)
-        self.join_bytes = sum(sent)
         self._pods.append(pod)
+        await pod.start(self._program, contact_nodes=[self._steady.name])
+        await self._world.until(lambda: pod.node.ready)
+        await asyncio.sleep(3)
         await pod.run(stock_of(pod.node).update, tea=0)
 
     async def live_a_day(self):
@@ -113,7 +111,12 @@ class AgingCluster:
             for number, host in zip(range(REPEATS), self.hosts * REPEATS, strict=False):
                 await host.run(host.node.reminders.remind_after, ("restock", number), 3600, "measured")
                 await asyncio.sleep(2)
-        return Bytes(sum(idle) / IDLE_S, idle_disk / IDLE_S, sum(writes) / REPEATS, sum(reminders) / REPEATS)
+        others = {host.name for host in self.hosts}
+        with self._traffic(lambda sender, receiver, _: not others >= {sender, receiver}) as join:
+            await self._start_pod()
+        await self._pods.pop(0).stop()
+        per_second = (sum(idle) / IDLE_S, idle_disk / IDLE_S)
+        return Bytes(*per_second, sum(writes) / REPEATS, sum(reminders) / REPEATS, sum(join))
 
     @contextmanager
     def _traffic(self, counts=lambda sender, receiver, data: True):
@@ -129,16 +132,16 @@ def test_a_cluster_with_a_years_past_costs_what_it_did_on_its_second_day(seed, m
         cluster = AgingCluster(world, count_disk_writes(monkeypatch))
         await cluster.start()
         await cluster.live_a_day()
-        young, young_join = await cluster.measure(), cluster.join_bytes
+        young = await cluster.measure()
         give_past(cluster.hosts)
         for _ in range(DAYS - 2):
             await cluster.live_a_day()
         old = await cluster.measure()
         pasts = [len(list(state.seen.items())) for state in states_with_past(cluster.hosts[-1]).values()]
         assert min(pasts) > YEAR, "the youngest pod knows the whole past"
-        return asdict(young), asdict(old), (cluster.join_bytes - young_join) / YEAR
+        return asdict(young), asdict(old)
 
-    young, old, join_bytes = World(seed).play(story, limit=DAYS * DAY_S)
-    print(", ".join(f"{cost} {young[cost]:.0f} -> {old[cost]:.0f}" for cost in young), f"join {join_bytes:.0f}")
-    assert not [cost for cost, factor in asdict(BUDGET).items() if old[cost] > factor * young[cost]]
-    assert join_bytes <= JOIN_BYTES
+    young, old = World(seed).play(story, limit=DAYS * DAY_S)
+    print(", ".join(f"{cost} {young[cost]:.0f} -> {old[cost]:.0f}" for cost in young))
+    assert not [cost for cost, factor in FACTORS.items() if old[cost] > factor * young[cost]]
+    assert old["join"] <= young["join"] + JOIN_BYTES * YEAR

@@ -5,12 +5,16 @@ Each day has a checksum, so two nodes find the days in which they differ, and a 
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Iterable, Iterator, Mapping
 from hashlib import blake2b
+from typing import Final
 
 from barrel_p2p.replication.hlc import DAY
 from barrel_p2p.term.types import Atom
+
+SINGLE_DAYS: Final = 8  # the latest ones, in which nodes usually differ
+PERIOD_DAYS: Final = 32  # of earlier days that share a checksum, so that a year takes 300 bytes
 
 
 class Archive:
@@ -47,6 +51,23 @@ class Archive:
         if not self._digests[day]:
             del self._digests[day], self.sums[day]
             self._days.remove(day)
+
+    def summary(self) -> dict[int, int]:
+        """The checksums of some periods, by their first days. Each period lasts until the next one begins."""
+        summary: dict[int, int] = {}
+        for day in self._days[:-SINGLE_DAYS]:
+            first = day - day % PERIOD_DAYS
+            summary[first] = summary.get(first, 0) ^ self.sums[day]
+        return summary | {day: self.sums[day] for day in self._days[-SINGLE_DAYS:]}
+
+    def days_unlike(self, summary: Mapping[int, int]) -> list[int]:
+        """The days of the periods in which another archive differs, and the days before its first period."""
+        firsts = [-1, *sorted(summary)]
+        periods = {day: firsts[bisect_right(firsts, day) - 1] for day in self._days}
+        differences = dict(summary)
+        for day, first in periods.items():
+            differences[first] = differences.get(first, 0) ^ self.sums[day]
+        return [day for day, first in periods.items() if differences[first]]
 
     def of_days(self, days: Iterable[int]) -> Iterator[Atom]:
         return (node for day in days for node in self._digests[day])

@@ -4,8 +4,8 @@ Between nodes with ``Feature.PAST_ROWS``, a round carries ``{abridged, Checksum,
 recent rows and the receiver's own row. The checksum stands for the past rows. If the copies are equal and the checksums
 are not, each side asks::
 
-    A  {past_wanted, A, Checksum, Sums}     these are the checksums of my past rows, for each day
-    B  {past, B, Checksum, Rows}            these are my rows of the days that differ
+    A  {past_wanted, A, Checksum, Sums}     these are the checksums of my past rows, for some periods
+    B  {past, B, Checksum, Rows}            these are my rows of the periods that differ
     B  {past, B, Checksum, changed}         or: my past rows are no longer the ones that you ask for
 
 A span may be merged only from an equal copy. Both messages therefore repeat the checksum that B has told in the round.
@@ -43,6 +43,7 @@ class _Offer(Struct):
 
 class _Peer(Struct):
     told: int = 0  # our checksum in the last vector for the peer
+    may_ask_until: float = -inf
     has: int | None = None  # its own checksum, or ours after we have answered it
     answered_in: tuple[int, int, int] | None = None  # the ``_situation`` after its last answer
 
@@ -82,6 +83,7 @@ class PastExchange:
         self._state.archive_past(wall_ms)
         known = self._peer(peer)
         known.has = checksum
+        known.may_ask_until = -inf  # If this is its ``agreed``, its question has come first.
         if checksum in (0, self._past.checksum) or known.answered_in == self._situation(checksum):
             return
         if self._awaited == peer and self._offers[peer].checksum == checksum and self._is_awaiting(now):
@@ -106,7 +108,7 @@ class PastExchange:
             peer = self._awaited = next(iter(self._unasked))
             offer = self._unasked.pop(peer)
             offer.asked_at = now
-            self._send(peer, "past_wanted", offer.checksum, write_sparse(self._past.sums))
+            self._send(peer, "past_wanted", offer.checksum, write_sparse(self._past.summary()))
 
     def answered(self, peer: Atom, checksum: Any, rows: Any, now: float, wall_ms: int) -> bool:
         """Take ``past``. Return whether the peer's rows have changed, so that only a new round can bring them."""
@@ -132,24 +134,26 @@ class PastExchange:
 
     # --- giving -------------------------------------------------------------------------------------------------------
 
-    def checksum_for(self, peer: Atom) -> int:
+    def checksum_for(self, peer: Atom, now: float) -> int:
         """Return the checksum for a vector that the peer gets now."""
-        self._peer(peer).told = self._past.checksum
-        return self._past.checksum
+        known = self._peer(peer)
+        known.told = self._past.checksum
+        known.may_ask_until = now + ANSWER_S
+        return known.told
 
-    def answer(self, peer: Atom, checksum: int, theirs: dict[int, int]) -> None:
-        """Answer ``past_wanted``. ``theirs`` has the checksum of each day."""
+    def answer(self, peer: Atom, checksum: int, summary: dict[int, int]) -> None:
+        """Answer ``past_wanted``, which has the ``Archive.summary`` of the peer."""
         if checksum != self._past.checksum:
             self._send(peer, "past", checksum, CHANGED)
             return
         self._peer(peer).has = checksum
-        days = [day for day, own in self._past.sums.items() if theirs.get(day) != own]
-        self._send(peer, "past", checksum, self._rows_of(days))
+        self._send(peer, "past", checksum, self._rows_of(self._past.days_unlike(summary)))
 
-    def close(self) -> None:
+    def close(self, now: float) -> None:
         """Answer the questions that may still come."""
         checksum = self._past.checksum
-        lacking = [name for name, peer in self._peers.items() if peer.told == checksum and peer.has != checksum]
+        may_ask = {name: peer for name, peer in self._peers.items() if now < peer.may_ask_until}
+        lacking = [name for name, peer in may_ask.items() if peer.told == checksum != peer.has]
         if checksum and lacking:
             rows = self._rows_of(self._past.sums)
             for peer in lacking:

@@ -107,7 +107,7 @@ from barrel_p2p.replication.replica_events import (
 )
 from barrel_p2p.replication.send_queues import MAX_QUEUED, Message, SendQueues
 from barrel_p2p.replication.values_only import ValuesOnly
-from barrel_p2p.replication.vector_wire import ABRIDGED, read_day_sums, split_abridged
+from barrel_p2p.replication.vector_wire import ABRIDGED, read_summary, split_abridged
 from barrel_p2p.replication.wire import DELTA
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
@@ -430,7 +430,7 @@ class Replica(TableMachine[Event, Action]):
 
     def _on_closing(self, event: Closing) -> None:
         if self._past is not None:
-            self._past.close()
+            self._past.close(self._now)
 
     # --- pulls --------------------------------------------------------------------------------------------------------
 
@@ -721,7 +721,7 @@ class Replica(TableMachine[Event, Action]):
         if self._past is None or not self._asks_for_past(peer):
             return self._rows_for(peer, self._map.testimony(self._wall_ms))
         recent = self._map.recent_testimony(self._wall_ms, peer)
-        return (ABRIDGED, self._past.checksum_for(peer), self._rows_for(peer, recent))
+        return (ABRIDGED, self._past.checksum_for(peer, self._now), self._rows_for(peer, recent))
 
     def _rows_for(self, peer: Atom, vector: dict[Atom, Any]) -> dict[Atom, Any]:
         """A client hears of other clients only if it stays. It may then be the only link between two members."""
@@ -747,11 +747,11 @@ class Replica(TableMachine[Event, Action]):
             self._past.offered(peer, checksum, self._now, self._wall_ms)
 
     def _past_wanted(self, peer: Atom, ours: Comparable, checksum: Any, data: Any) -> None:
-        theirs = read_day_sums(data)
-        if self._past is None or theirs is None or checksum.__class__ is not int:
+        summary = read_summary(data)
+        if self._past is None or summary is None or checksum.__class__ is not int:
             self._refuse("bad_digest")
         else:
-            self._past.answer(peer, checksum, theirs)
+            self._past.answer(peer, checksum, summary)
 
     def _past_rows(self, peer: Atom, ours: Comparable, checksum: Any, rows: Any) -> None:
         if self._past is None:

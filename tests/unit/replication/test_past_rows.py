@@ -83,8 +83,10 @@ class Copies:
 def random_rows(rng: Random) -> list[Any]:
     """Rows of a few writers, so that copies disagree about them. Some are recent."""
     rows = []
-    for number in rng.sample(range(12), rng.randrange(12)):
-        heard = pack(NOW) - rng.choice([0, HOUR, 3 * HOUR, DAY, 2 * DAY, 40 * DAY]) + rng.randrange(3)
+    for number in rng.sample(range(16), rng.randrange(16)):
+        heard = (
+            pack(NOW) - rng.choice([0, HOUR, 3 * HOUR, *(days * DAY for days in range(1, 80, 7))]) + rng.randrange(3)
+        )
         span = rng.choice([NOTHING, (heard - DAY, heard), (heard - 50 * DAY, heard - HOUR)])
         rows.append((Atom(f"pod-{number}@h"), span, heard))
     return rows
@@ -128,7 +130,7 @@ def test_a_node_that_was_away_gets_only_the_days_that_it_lacks() -> None:
     copies.give(B, rows[30:])
     copies.compare(A, B)
     assert copies.rows(B) == copies.rows(A)
-    assert 30 <= copies.past_rows_sent(B) < 35
+    assert 30 <= copies.past_rows_sent(B) <= 35
 
 
 def test_nodes_that_cannot_agree_on_their_past_ask_only_once() -> None:
@@ -204,6 +206,10 @@ def test_a_replica_that_closes_sends_nothing_to_peers_that_have_its_past() -> No
     copies.compare(A, B)
     copies.tell(C, CompareAsked(B))
     copies.compare(C, A)
+    copies.tell(A, CompareAsked(Atom("without the map@h")))
+    copies.wire.clear()
+    copies.now += ANSWER_S
+    copies.compare(B, C)
     for name in NAMES:
         copies.tell(name, Closing())
     assert not copies.wire
