@@ -95,6 +95,10 @@ class PastExchange:
                 self._awaited = None
         self.ask(now)
 
+    def has_offer_of(self, peer: Atom) -> bool:
+        """Whether rows of a peer are still to come. They may be lost, so the next round must ask again."""
+        return peer in self._offers
+
     def _situation(self, checksum: int) -> tuple[int, int, int]:
         """Two checksums may differ for hours, as with different clocks. The same question then gets the same answer."""
         return checksum, self._past.checksum, self._state.seen.spans_forgotten

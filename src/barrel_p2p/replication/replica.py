@@ -517,6 +517,10 @@ class Replica(TableMachine[Event, Action]):
             self._pull(peer, message[2], message[3])
         elif kind == ("pulled", 4):
             self._pulled(peer, *message[2:])
+        elif kind == ("past_wanted", 4):  # These two belong to a round that has ended, so a pull doesn't hold them up.
+            self._past_wanted(peer, *message[2:])
+        elif kind == ("past", 4):
+            self._past_rows(peer, *message[2:])
         elif ours is not None:
             if peer in self._peers:
                 self._peers[peer].has_replica = True
@@ -697,7 +701,8 @@ class Replica(TableMachine[Event, Action]):
         # Not counted from 1: an answer to an earlier replica of this name, closed since, must not end our round. We
         # would merge what the peer has seen without having its entries, and take them for removed when they come.
         mine = self._rounds[peer] = _Round(self._rng.getrandbits(30), self._now, last)
-        with_vector = self._now - self._peers[peer].vector_merged >= VECTOR_PERIOD_S
+        lacks_past = self._past is not None and self._past.has_offer_of(peer)
+        with_vector = lacks_past or self._now - self._peers[peer].vector_merged >= VECTOR_PERIOD_S
         self._send(peer, self._digest_when_sent(peer, mine, with_vector))
 
     def _digest_when_sent(self, peer: Atom, mine: _Round, with_vector: bool) -> Iterator[Message]:
@@ -746,14 +751,14 @@ class Replica(TableMachine[Event, Action]):
         if self._past is not None and checksum is not None:
             self._past.offered(peer, checksum, self._now, self._wall_ms)
 
-    def _past_wanted(self, peer: Atom, ours: Comparable, checksum: Any, data: Any) -> None:
+    def _past_wanted(self, peer: Atom, checksum: Any, data: Any) -> None:
         summary = read_summary(data)
         if self._past is None or summary is None or checksum.__class__ is not int:
             self._refuse("bad_digest")
         else:
             self._past.answer(peer, checksum, summary)
 
-    def _past_rows(self, peer: Atom, ours: Comparable, checksum: Any, rows: Any) -> None:
+    def _past_rows(self, peer: Atom, checksum: Any, rows: Any) -> None:
         if self._past is None:
             self._refuse("bad_digest")
         elif self._past.answered(peer, checksum, rows, self._now, self._wall_ms) and peer in self._peers:
@@ -795,6 +800,4 @@ class Replica(TableMachine[Event, Action]):
         ("buckets", 4): _buckets,
         ("held", 5): _held,
         ("wanted", 4): _wanted,
-        ("past_wanted", 4): _past_wanted,
-        ("past", 4): _past_rows,
     }

@@ -21,6 +21,7 @@ from barrel_p2p.replication.replica_events import (
     Event,
     PeerDown,
     PeerUp,
+    PullAsked,
     SendTo,
     WriteAsked,
 )
@@ -183,6 +184,30 @@ def test_a_peer_that_does_not_answer_holds_up_the_next_one_only_for_a_while() ->
     copies.tell(C, TimerFired("tidy"))
     copies.deliver()
     assert copies.rows(C) == copies.rows(B)
+
+
+def test_the_next_round_asks_again_for_rows_that_were_lost() -> None:
+    copies = Copies()
+    copies.give(A, past_members(5, NOW))
+    copies.tell(B, CompareAsked(A))
+    copies.deliver(until="past")
+    copies.wire.clear()
+    copies.now += ANSWER_S
+    copies.tell(B, TimerFired("anti_entropy"))
+    copies.deliver()
+    assert copies.rows(B) == copies.rows(A)
+
+
+@pytest.mark.parametrize("puller", [A, B])
+def test_a_pull_holds_up_no_past_rows(puller: Atom) -> None:
+    copies = Copies()
+    copies.give(A, past_members(5, NOW))
+    copies.tell(B, CompareAsked(A))
+    copies.deliver(until="past_wanted")
+    copies.tell(puller, PullAsked(C, ticket="synced"))
+    assert copies.replicas[puller].is_filling
+    copies.deliver()
+    assert copies.rows(B) == copies.rows(A)
 
 
 @pytest.mark.parametrize("initiator", [A, B])
