@@ -26,6 +26,7 @@ from barrel_p2p.overlay.hyparview.machine import HyParView
 from barrel_p2p.overlay.hyparview.wire import PROCESS, HyParViewWire, port_of_sender
 from barrel_p2p.overlay.idle_channels import IdleChannels
 from barrel_p2p.process.subscribers import Subscribers
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.futures import waiting_in
 from barrel_p2p.support.machine import TimerFired
 from barrel_p2p.support.shown import Shown
@@ -36,6 +37,7 @@ log = logging.getLogger("barrel_p2p.membership")
 
 EVENT = Atom("barrel_p2p_event")
 DEPARTURES = Atom("barrel_p2p_departures")  # the tag under which a member that leaves broadcasts its name
+MAX_FOUND = 4096  # contacts whose addresses are remembered; 64 full answers of DNS
 
 
 class Overlay(PeerDriver, PeerListener, NodeService):
@@ -58,6 +60,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         self._name = kernel.name
         self._tcp = kernel.options.over_tcp
         self._addresses = addresses
+        self._found_addresses: dict[Atom, Address] = {}  # of contacts, until ``MAX_FOUND`` others have followed
         self._contacts = Contacts(kernel.options.contact_nodes, slot=kernel.carrier.slot)
         self._wire = HyParViewWire(kernel.name, kernel.listen_address)
         self._strangers: dict[Atom, None] = {}  # Erlang nodes over TCP: most have no membership
@@ -354,13 +357,22 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         finally:
             self.tell(TimerFired("contact"))
 
+    def _note_address(self, contact: Atom, address: Address) -> None:
+        """Service records name new pods at each deploy. An address that the user has given since then stays."""
+        self._addresses[contact] = address
+        if contact not in self._found_addresses and len(self._found_addresses) >= MAX_FOUND:
+            oldest = next(iter(self._found_addresses))
+            if self._addresses.get(oldest) == self._found_addresses[oldest]:
+                del self._addresses[oldest]
+        put_newest(self._found_addresses, contact, address, MAX_FOUND)
+
     async def _find_contacts(self) -> None:
         contacts = await self._contacts.find()
         names = tuple(contact.name for contact in contacts)
         self._contacted = [name for name in names if name != self._name]
         for contact in contacts:
             if contact.address is not None and contact.name != self._name:
-                self._addresses[contact.name] = contact.address
+                self._note_address(contact.name, contact.address)
         self.tell(events.ContactsFound(names, tuple(contact.name for contact in contacts if contact.rank)))
         for watcher in self._contact_watchers:
             watcher(names)

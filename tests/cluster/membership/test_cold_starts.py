@@ -12,6 +12,7 @@ from barrel_p2p import ConfigError, Node
 from barrel_p2p.auth.keys import TrustStore
 from barrel_p2p.membership.joining import machine
 from barrel_p2p.membership.joining.file import FILE
+from harness.internals import kernel_of
 from harness.waiting import until
 
 NAMES = [f"shop@127.0.0.{number}" for number in range(2, 8)]
@@ -69,6 +70,16 @@ async def test_a_restarted_seed_finds_a_member_on_a_port_that_only_its_file_know
     with pytest.raises(ConfigError, match=r"newer version.*reads former members up to version 1"):
         await pod(NAMES[0]).start()
     assert path.read_bytes() == before
+
+
+async def test_a_change_of_members_costs_no_look_at_the_pins_of_past_ones(pod, tmp_path, monkeypatch):
+    TrustStore(tmp_path / NAMES[0] / "keys").pin("past@127.0.0.1", bytes(32))
+    looks = []
+    async with pod(NAMES[0]) as seed, pod(NAMES[1]) as member:
+        monkeypatch.setattr(TrustStore, "pins", lambda store, pins=TrustStore.pins: looks.append(store) or pins(store))
+        await member.join(seed.name, seed.listen_address)
+        await until((tmp_path / NAMES[0] / FILE).exists)
+        assert kernel_of(seed).carrier.trust not in looks
 
 
 async def test_a_seed_with_a_damaged_file_starts_alone(pod, tmp_path):

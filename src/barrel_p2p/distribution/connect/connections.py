@@ -120,6 +120,7 @@ class Connections(Driver):
         self._pending: dict[Atom, Pending] = {}
         self._connections: dict[int, Any] = {}  # the Attempt, Accepting or Channel of each number
         self._away: dict[Atom, _Away] = {}
+        self._away_clients: dict[Atom, None] = {}  # among these, until ``MAX_AWAY_CLIENTS`` others have followed
         self.incompatible: dict[Atom, None] = {}  # the peers that the log has named as too old or too new
         self.refusals = RepeatLog(log, logging.WARNING, self._loop)  # of incoming connections
         self._tasks: dict[asyncio.Task[None], None] = {}
@@ -378,6 +379,7 @@ class Connections(Driver):
         """Send on ``channel`` from now on, waiting messages first. Return whether all of them could be sent."""
         self._channels[name] = channel
         self.incompatible.pop(name, None)
+        self._away_clients.pop(name, None)
         away = self._away.pop(name, None)
         if away is not None:
             lost = f"; queued messages lost meanwhile: {away.lost}" if away.lost else ""
@@ -443,8 +445,8 @@ class Connections(Driver):
         if known is None:
             put_newest(self._away, name, _Away(why, fault, lost), MAX_AWAY)
             if has_ephemeral_name(name):  # most have ended, and must not push out the members
-                for past in list(filter(has_ephemeral_name, self._away))[:-MAX_AWAY_CLIENTS]:
-                    del self._away[past]
+                for past in put_newest(self._away_clients, name, None, MAX_AWAY_CLIENTS):
+                    self._away.pop(past, None)
             return True
         news = bool((fault and fault != known.fault) or (lost and not known.lost))
         known.why = why

@@ -239,4 +239,5 @@ class JoiningService(Driver, PeerListener, NodeService):
     async def _write(self) -> None:
         while (former := self._to_save) is not None:
             self._to_save = None
-            await self._file.save(former, has_pins=bool(self._pins()))
+            # Each past member has left a pin, so look at them only if the file would otherwise be deleted.
+            await self._file.save(former, has_pins=not former and bool(self._pins()))
