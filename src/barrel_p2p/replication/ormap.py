@@ -93,7 +93,7 @@ class ORMap:
         self._changed_writers: dict[Atom, None] = {}  # until ``take_changed_writers``, which each tidy calls
         self._live: dict[Hashable, Entry] = {}
         self._dead: dict[Hashable, Entry] = {}
-        # The tombstones again, by ``_awaited_writer``. A collection deletes the queues that are empty.
+        # The tombstones again, by the member that owns their keys. A collection deletes the queues that are empty.
         self._queues: defaultdict[Atom | None, TombstoneQueue] = defaultdict(TombstoneQueue)
         self._buckets: defaultdict[int, dict[Hashable, Entry]] = defaultdict(dict)  # with tombstones
         self._sums = [0] * BUCKETS
@@ -272,7 +272,7 @@ class ORMap:
         bucket = new.digest >> BUCKET_SHIFT
         self._buckets[bucket][index] = new
         if old is not None and old.node is None:
-            self._queues[self._awaited_writer(old)].remove(old)
+            self._queues[None if self._writer is None else self._owning_member(self._writer(old.key))].remove(old)
             self._forget_tombstone(old)
         elif old is not None:
             self._subtract_live(old)
@@ -293,7 +293,7 @@ class ORMap:
 
     def _keep_tombstone(self, entry: Entry) -> None:
         self._dead[entry.index] = entry
-        self._queues[self._awaited_writer(entry)].add(entry)
+        self._queues[None if self._writer is None else self._owning_member(self._writer(entry.key))].add(entry)
         self._bytes += entry.size
         self._dead_bytes += entry.size
 
@@ -302,11 +302,8 @@ class ORMap:
         self._bytes -= entry.size
         self._dead_bytes -= entry.size
 
-    def _awaited_writer(self, entry: Entry) -> Atom | None:
-        """The member that owns the key of a tombstone. Nobody waits for a client, so all clients share one queue."""
-        if self._writer is None:
-            return None
-        writer = self._writer(entry.key)
+    def _owning_member(self, writer: Atom) -> Atom | None:
+        """No tombstone waits for a client, so all clients share one queue."""
         return writer if writer in self._queues or not has_ephemeral_name(writer) else None
 
     def _subtract_live(self, entry: Entry) -> None:

@@ -27,17 +27,17 @@ class TombstoneQueue:
 
     def add(self, entry: Entry) -> None:
         second = entry.stamp >> SECOND_SHIFT
-        if second not in self._by_second:
-            self._begin_second(second)
-        self._by_second[second][entry.index] = entry
+        entries = self._by_second.get(second) or self._begin_second(second)
+        entries[entry.index] = entry
         if entry.stamp < self._floor:
             self._floor = entry.stamp
 
-    def _begin_second(self, second: int) -> None:
+    def _begin_second(self, second: int) -> dict[Hashable, Entry]:
         if len(self._seconds) > 2 * len(self._by_second):  # Most of the heap is outdated.
             self._seconds = sorted(self._by_second)
         self._by_second[second] = {}
         heappush(self._seconds, second)
+        return self._by_second[second]
 
     def remove(self, entry: Entry) -> None:
         remove_inner(self._by_second, entry.stamp >> SECOND_SHIFT, entry.index)
