@@ -1,6 +1,6 @@
 """Brings the past rows of a map's version vector to the nodes that lack them.
 
-Between nodes with ``Feature.PAST_ROWS``, a round carries ``{abridged, Checksum, Vector}``. That vector has only the
+Between nodes with ``Feature.PAST_ROWS``, a round carries ``{abridged, Checksum, Vector}``. The vector has only the
 recent rows and the receiver's own row. The checksum stands for the past rows. If the copies are equal and the checksums
 are not, each side asks::
 
@@ -55,11 +55,10 @@ class PastExchange:
         self._state = state
         self._past = state.seen.past
         self._send = send
-        # A node that stops leaves the view before it closes its replicas, so these tables outlast ``PeerDown``.
-        # A peer's entry ends when ``MAX_PEERS`` others have followed.
-        self._peers: dict[Atom, _Peer] = {}  # or when it is a neighbour anew
-        self._offers: dict[Atom, _Offer] = {}  # or with its answer
-        self._unasked: dict[Atom, _Offer] = {}  # those of the offers that wait for their turn
+        # A node that stops leaves the view before it closes its replicas, so the first two outlast ``PeerDown``.
+        self._peers: dict[Atom, _Peer] = {}  # until the next ``peer_up``, or ``MAX_PEERS`` others have followed
+        self._offers: dict[Atom, _Offer] = {}  # until the answer, or ``MAX_PEERS`` others have followed
+        self._unasked: dict[Atom, _Offer] = {}  # those of the offers that wait, until their turn or ``peer_down``
         self._awaited: Atom | None = None
 
     def _peer(self, name: Atom) -> _Peer:
@@ -72,6 +71,8 @@ class PastExchange:
         self._peers.pop(peer, None)
 
     def peer_down(self, peer: Atom, now: float) -> None:
+        """Nobody waits for the peer any more, but its rows still count if they come."""
+        self._unasked.pop(peer, None)
         if self._awaited == peer:
             self._awaited = None
             self.ask(now)

@@ -186,6 +186,20 @@ def test_a_peer_that_does_not_answer_holds_up_the_next_one_only_for_a_while() ->
     assert copies.rows(C) == copies.rows(B)
 
 
+def test_nobody_waits_for_the_rows_of_peers_that_have_gone() -> None:
+    copies, gone = Copies(), [Atom("first@h"), Atom("second@h")]
+    copies.give(A, past_members(5, NOW))
+    for peer in gone:
+        digest = (Atom("digest"), peer, 1, copies.states[B].root(), (Atom("abridged"), 7, {}))
+        copies.tell(B, DirectReceived(peer, digest))
+    copies.wire.clear()
+    copies.compare(B, A)
+    for peer in reversed(gone):
+        copies.tell(B, PeerDown(peer))
+    copies.deliver()
+    assert copies.rows(B) == copies.rows(A)
+
+
 def test_the_next_round_asks_again_for_rows_that_were_lost() -> None:
     copies = Copies()
     copies.give(A, past_members(5, NOW))
