@@ -11,7 +11,7 @@ import pytest
 from barrel_p2p import ConfigError, Node
 from barrel_p2p.auth.keys import TrustStore
 from barrel_p2p.membership.joining import machine
-from barrel_p2p.membership.joining.file import FILE
+from barrel_p2p.membership.joining.file import FILE, MembersFile
 from harness.internals import kernel_of
 from harness.waiting import until
 
@@ -72,13 +72,21 @@ async def test_a_restarted_seed_finds_a_member_on_a_port_that_only_its_file_know
     assert path.read_bytes() == before
 
 
+@pytest.mark.slow
 async def test_a_change_of_members_costs_no_look_at_the_pins_of_past_ones(pod, tmp_path, monkeypatch):
     TrustStore(tmp_path / NAMES[0] / "keys").pin("past@127.0.0.1", bytes(32))
-    looks = []
+    looks, saved = [], []
+    pins, save = TrustStore.pins, MembersFile.save
+
+    def noted_save(file, former, **options):
+        saved.extend(member.name for member in former)
+        return save(file, former, **options)
+
     async with pod(NAMES[0]) as seed, pod(NAMES[1]) as member:
-        monkeypatch.setattr(TrustStore, "pins", lambda store, pins=TrustStore.pins: looks.append(store) or pins(store))
+        monkeypatch.setattr(TrustStore, "pins", lambda store: looks.append(store) or pins(store))
+        monkeypatch.setattr(MembersFile, "save", noted_save)
         await member.join(seed.name, seed.listen_address)
-        await until((tmp_path / NAMES[0] / FILE).exists)
+        await until(lambda: member.name in saved)
         assert kernel_of(seed).carrier.trust not in looks
 
 
