@@ -51,13 +51,7 @@ MAX_BYTES: Final = 16 << 20  # of all services on one node
 SHARES: Final = 16  # each node may take a sixteenth of that
 SHARE: Final = "bytes of one node's services on another one"
 KEYS: Final = tuple(range(16))  # of the shared map, which users write
-_OF_ENTRIES: Final = (
-    ".map._live",
-    ".map._dead",
-    ".map._queues",
-    "._by_second",
-    "._by_second[]",
-)  # up to a row each
+_OF_ENTRIES: Final = (".map._live", ".map._dead", ".map._queues")  # at most one row for each entry
 _OF_WRITERS: Final = (
     *(f".seen.{table}" for table in ("_spans", "_heard", "recent")),
     *(f".{kind}.{table}" for kind in ("past", "unshared") for table in ("_digests", "_digests[]", "_days", "sums")),
@@ -124,6 +118,7 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         "._queues._peers[].queue": send_queues.MAX_QUEUED,
         **dict.fromkeys(_OF_WRITERS, version_vector.MAX_WRITERS),
         **{f"._past.{table}": past_exchange.MAX_PEERS for table in ("_peers", "_offers", "_unasked")},
+        **dict.fromkeys(("._by_second", "._by_second[]"), MAX_ENTRIES),
         "._seconds": 2 * MAX_ENTRIES + 1,
         ".map._buckets": BUCKETS,
         SHARE: MAX_BYTES // SHARES,
