@@ -94,6 +94,7 @@ class Malice:
         cluster.clock.after(0, self._exceed_share)
         cluster.clock.after(0, self._send_malformed_entries)
         cluster.clock.after(0, self._send_malformed_digest)
+        cluster.clock.after(0, self._send_short_join)
         cluster.clock.after(0, self._act)
 
     def _exceed_share(self) -> None:
@@ -115,6 +116,11 @@ class Malice:
     def _send_malformed_digest(self) -> None:
         """Likewise. Honest nodes may send no message with digests that could be overheard."""
         self._tell_all(REGISTRY, (Atom("pull"), self._member.name, 1, b"odd"))
+
+    def _send_short_join(self) -> None:
+        """Likewise. Few random messages to the overlay have a known kind."""
+        for peer in list(self._member.ends):
+            self._member.post(peer, hyparview_wire.PROCESS, (hyparview_wire.TAG, self._member.name, (Atom("join"),)))
 
     def _offer_services(self, delta: dict[Any, Any]) -> None:
         self._tell_all(REGISTRY, (Atom("full_sync"), self._member.name, delta))
