@@ -182,6 +182,9 @@ class CallError(ExitReason):
 
     call: Any
     """The function and the arguments of the failed call, or None."""
+    may_have_run: bool = True
+    """False only if no handler has begun with any attempt of this call, and none will. Any call is then safe to retry.
+    It is True in doubt, and for each ``Refused``."""
     _unsent_because: str | None = None  # for a caller that repeats its call, and may have sent it before
 
     def __init__(self, reason: Any, message: str | None = None, *, call: Any = None) -> None:
@@ -193,7 +196,13 @@ class CallError(ExitReason):
         """The error of a request that has certainly had no effect. The manual promises the words "not sent"."""
         error = cls(reason, f"{what}, and the request was not sent: {why}", call=call)
         error._unsent_because = f"{what}: {why}"
-        return error
+        return error._with_outcome(may_have_run=False)
+
+    def _with_outcome(self, *, may_have_run: bool) -> Self:
+        """Set ``may_have_run``. A refusal is the program's own object, and stays as it is."""
+        if not isinstance(self, Refused):
+            self.may_have_run = may_have_run
+        return self
 
     @property
     def exit_term(self) -> Any:

@@ -12,7 +12,7 @@ from collections.abc import Generator
 from functools import partial
 from typing import Any, Final
 
-from barrel_p2p.errors import CallTimeout, EncodeError, Refused
+from barrel_p2p.errors import CallError, CallTimeout, EncodeError, Refused
 from barrel_p2p.process.call import (
     GEN_CALL,
     address_text,
@@ -20,6 +20,7 @@ from barrel_p2p.process.call import (
     call_error,
     end_call,
     find_server,
+    has_missed,
     isolated,
     open_alias,
     refusal_of,
@@ -29,7 +30,7 @@ from barrel_p2p.process.deadlines import EXPIRED
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.reasons import NOPROC, TIMEOUT
 from barrel_p2p.process.runtime import Runtime
-from barrel_p2p.process.signals import Down
+from barrel_p2p.process.signals import Down, Monitor
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.process.traced import Span, error_type_of, target_name
 from barrel_p2p.support.futures import set_result
@@ -45,7 +46,7 @@ class Request:
     A request that you no longer need can simply be forgotten. It is abandoned when Python collects it.
     """
 
-    __slots__ = ("_future", "_location", "_runtime", "_target", "_to")
+    __slots__ = ("_future", "_location", "_monitor", "_runtime", "_target", "_to")
 
     def __init__(self, future: asyncio.Future[Any], runtime: Runtime, to: Any, target: Any, location: Any) -> None:
         self._future = future
@@ -53,6 +54,7 @@ class Request:
         self._to = to
         self._target = target
         self._location = location
+        self._monitor: Monitor | None = None  # None if nobody has the name
 
     def __await__(self) -> Generator[Any, Any, Any]:
         return receive_response(self).__await__()
@@ -131,6 +133,7 @@ def _send(runtime: Runtime, to: Any, request: Any) -> Request:
     ref = runtime.reference()
     # If this raises, there is nothing to release.
     monitor = runtime.monitor(pid, lambda reason: set_result(future, Down(reason)), target, ref)
+    sent._monitor = monitor
     open_alias(runtime, monitor, future)
     # The callback must not refer to the ``Request``, else the request could never be collected.
     future.add_done_callback(lambda _: end_call(runtime, monitor))
@@ -198,12 +201,19 @@ async def wait_response(request: Request, timeout: float | None = None) -> Any:
         )
     answer = future.result()
     if type(answer) is Down:
-        raise call_error(request._runtime, answer.reason, request._to, request._target, request._location)
+        raise _error_of(request, answer.reason)
     if answer is EXPIRED:
         raise CallTimeout(TIMEOUT, f"the request to {address_text(request._to)} was abandoned", call=request._location)
     if isinstance(answer, Refused):
         raise refusal_of(answer, request._location)
     return answer
+
+
+def _error_of(request: Request, reason: Any) -> CallError:
+    """The error of a request whose server has ended."""
+    is_missed = request._monitor is None or has_missed(request._monitor, reason)
+    error = call_error(request._runtime, reason, request._to, request._target, request._location)
+    return error._with_outcome(may_have_run=not is_missed)
 
 
 async def wait_for(requests: list[Request], timeout: float | None) -> None:

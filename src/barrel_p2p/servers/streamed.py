@@ -33,6 +33,7 @@ from barrel_p2p.process.call import (
     isolated,
     known_server,
     node_of,
+    not_run,
     timed_out,
 )
 from barrel_p2p.process.current import caller_in, current_process, running_task, runtime_of
@@ -195,7 +196,7 @@ class _Reader:
             try:
                 await wait_for_own_requests(call, node_of(server))
             except TimeoutError:
-                raise timed_out(runtime, to, self._timeout, what="item") from None
+                raise not_run(timed_out(runtime, to, self._timeout, what="item")) from None
         if not self._is_over:
             relay = self._relay = runtime.spawn(_relay, (to, self._request, caller_in(runtime), self._arrived))
             relay.label = "stream reader"

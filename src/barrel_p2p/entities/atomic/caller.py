@@ -1,11 +1,23 @@
 """The caller's side of an atomic call: it gives the call an id, and retries it until it knows the outcome.
 
-The caller then acknowledges the reply (``acks``), so that the key may forget it. An earlier copy of the call can't take
-effect then: it was ahead in the same mailbox, or its process has lost its claim. Several callers may share an external
-id, so each acknowledges only a *ticket* of its own.
+The entity stores the reply under that id, so that a retry gets the reply and doesn't take effect again. These terms
+say for how long the reply is stored:
 
-An entity releases its replies only when its run has ended for good (``holds``). A process that it has replaced may
-still be in the same run. So each attempt checks the claim of its process, which bounds how late it can arrive.
+- A *pin* keeps it for a time, ``pinned_s``, which outlasts all retries of the caller.
+- A *ticket* stands for one caller, because several may share an external id. A caller that has its reply acknowledges
+  its ticket (``acks``), and the key may then forget the reply before the pin ends.
+- A *run* is the execution of an atomic method or a reminder that makes the call. After a crash, another process repeats
+  the run with all its calls. So the run acknowledges their replies only when it has ended for good.
+- A *hold* keeps the reply for such a run, however late that is repeated. The run's entity stores its holds, and
+  releases them later (``holds``).
+- A *guard* is the time for which a reply stays after that release. A replaced process may still be in the same run.
+  Each attempt checks the claim of its process, so it can't arrive later than the guard.
+
+Invariant: while an attempt of a call can still arrive, the key has the reply of any attempt that has taken effect. An
+earlier attempt can't arrive after an acknowledgement: it was ahead in the same mailbox, or its process has lost its
+claim.
+
+Invariant: ``header.is_first`` is true only while no attempt can have taken effect, in this run or an earlier one.
 """
 
 from __future__ import annotations
@@ -13,6 +25,7 @@ from __future__ import annotations
 import logging
 import re
 from contextlib import suppress
+from enum import Enum, auto
 from itertools import count
 from math import ceil, inf
 from typing import Any, Final
@@ -56,6 +69,20 @@ NOT_RUNNING: Final = Atom("not_running")  # The reason of the calls that wait fo
 _RETRY_AFTER: Final = (KILLED, SHUTDOWN, TIMEOUT, STATE_UNAVAILABLE, Atom("nodedown"))
 
 
+class _Verdict(Enum):
+    """What follows a failed attempt."""
+
+    RETRY = auto()
+    RETRY_WITHOUT_HOLD = auto()
+    """The key is full. One run may make any number of calls with the program's own ids, so a pin must do for them."""
+    GIVE_UP = auto()
+    """Raise an error that sums up all attempts."""
+    RAISE = auto()
+    """The attempt's own error tells the whole truth."""
+    RAISE_IN_DOUBT = auto()
+    """The attempt's own error says "not sent", which doesn't hold for an earlier attempt."""
+
+
 class _Call(Struct):
     """One call, with all its attempts.
 
@@ -64,7 +91,10 @@ class _Call(Struct):
         run: The run that would repeat this call.
         hold: It exists while the reply is to be held for that run.
         pinned_s: How long the reply is needed if it isn't held.
+        last_error: That of the latest attempt that has failed.
         was_rejected: An attempt has raised ``Overloaded``.
+        may_have_run: The method may have begun with an attempt, in this run or an earlier one.
+        may_have_effect: An attempt of this run may have taken effect. A refused one has run, but has no effect.
     """
 
     to: ServerName
@@ -76,7 +106,10 @@ class _Call(Struct):
     run: Run | None = None
     hold: Hold | None = None
     pinned_s: float = 0.0
+    last_error: CallError | None = None
     was_rejected: bool = False
+    may_have_run: bool = False
+    may_have_effect: bool = False
 
     @property
     def retry_s(self) -> float:
@@ -85,6 +118,13 @@ class _Call(Struct):
     @property
     def ticket(self) -> bytes:
         return self.header.ticket or self.header.id
+
+    def note_failure(self, error: CallError) -> None:
+        self.last_error = error.with_traceback(None)
+        self.was_rejected |= isinstance(error, Overloaded)
+        if not (isinstance(error, Refused) or error._unsent_because):
+            self.may_have_effect = True
+            self.header.is_first = False
 
 
 class AtomicCalls:
@@ -111,12 +151,21 @@ class AtomicCalls:
             if given is not None:  # Without an id, a second run would make a new call.
                 self._join(call, run)
         try:
+            return await self._make(call)
+        except CallError as error:
+            error._with_outcome(may_have_run=call.may_have_run)
+            raise
+
+    async def _make(self, call: _Call) -> Any:
+        to = call.to
+        try:
             reply = await self._retry(call)
         except Refused as refusal:
             self._answered(call, refusal.reason)  # The refusal may be stored.
-            if is_word(refusal.reason, NOT_ATOMIC) and given is None and call.header.is_first:
-                return await gen_call(GEN_CALL, to, request, timeout, self._runtime, names)
+            if is_word(refusal.reason, NOT_ATOMIC) and call.given is None and call.header.is_first:
+                return await gen_call(GEN_CALL, to, call.request, call.timeout, self._runtime, call.names)
             raise _public_error(to, refusal) from None
+        call.may_have_run = True
         self._answered(call, reply)
         if is_signal(reply, wire.STOPPED, 2):
             _, reason = reply
@@ -136,6 +185,7 @@ class AtomicCalls:
         header = call.header
         call.run = run
         header.is_first = run.is_first
+        call.may_have_run = not run.is_first
         is_derived = self._is_derived(call.given, run)
         if is_derived:
             header.id = digest((run.scope(), call.given))
@@ -166,43 +216,39 @@ class AtomicCalls:
     async def _retry(self, call: _Call) -> Any:
         context = self._context
         deadline = context.now() + call.retry_s
-        last: CallError | None = None
-        may_have_run = False
         for attempt in count(1):
-            timeout = call.timeout
             try:
-                if call.run is not None:
-                    await self._check_claim(call.run, deadline, MARGIN_S / 2 if attempt == 1 else 0)
-                if attempt > 1 or call.run is not None:
-                    if context.now() >= deadline:  # This node has paused, and the reply may be forgotten.
-                        break
-                    if timeout < inf:
-                        timeout = round(deadline - context.now(), 3)
+                timeout = await self._timeout_for(call, attempt, deadline)
+                if timeout is None:
+                    break
                 return await self._attempt(call, timeout)
             except CallError as error:
-                if not _is_retryable(error):
-                    if call.header.is_first or not error._unsent_because:
-                        raise
+                call.may_have_run |= error.may_have_run
+                pause = BACKOFF.nth(attempt) * context.rng.uniform(0.25, 0.5)
+                verdict = _judge(call, error, attempt, has_time=context.now() + pause < deadline)
+                if verdict is _Verdict.RAISE:
+                    raise
+                if verdict is _Verdict.RAISE_IN_DOUBT:
                     text = f"{error._unsent_because}. An earlier attempt of the call may have taken effect"
                     raise CallError(error.reason, text) from None
-                pause = BACKOFF.nth(attempt) * context.rng.uniform(0.25, 0.5)
-                is_last = context.now() + pause >= deadline
-                if is_last and attempt == 1 and isinstance(error, CallTimeout):
-                    raise
-                last = error.with_traceback(None)
-            call.was_rejected |= isinstance(last, Overloaded)
-            if not (isinstance(last, Refused) or last._unsent_because):
-                may_have_run = True
-                call.header.is_first = False
-            if is_last:
+                call.note_failure(error)
+            if verdict is _Verdict.GIVE_UP:
                 break
-            if last.reason == (RETRY, wire.FULL):
-                if _fills_key_alone(call):
-                    break
-                if not _is_key(call.given):
-                    call.hold = None  # One run may make any number of calls with the program's own ids.
+            if verdict is _Verdict.RETRY_WITHOUT_HOLD:
+                call.hold = None
             await context.sleep(pause)
-        raise _gave_up(call, last or CallTimeout(TIMEOUT), may_have_run)
+        raise _gave_up(call)
+
+    async def _timeout_for(self, call: _Call, attempt: int, deadline: float) -> float | None:
+        """The timeout of an attempt. None if it must not be made, because the key may have forgotten the reply."""
+        if call.run is not None:
+            await self._check_claim(call.run, deadline, MARGIN_S / 2 if attempt == 1 else 0)
+        elif attempt == 1:
+            return call.timeout
+        time_left = deadline - self._context.now()
+        if time_left <= 0:  # This node has paused.
+            return None
+        return inf if call.timeout == inf else round(time_left, 3)
 
     async def _attempt(self, call: _Call, timeout: float) -> Any:
         header = call.header
@@ -228,16 +274,32 @@ class AtomicCalls:
             raise StateUnavailable._unsent(TIMEOUT, what, str(error) or "it doesn't answer") from None
 
     def _answered(self, call: _Call, reply: Any) -> None:
+        """Acknowledge a reply, or leave that to the run that may ask for it again."""
         size = 0
         with suppress(EncodeError):  # The reason of a refusal on this node may be any value.
             size = len(self._context.codec.encode(reply))
         run = call.run
         if run is not None and run.is_open and call.hold is not None:
-            run.reply_bytes[call.hold] = size
+            run.reply_bytes[call.hold] = size  # The run releases its holds when it has ended for good.
         elif run is not None and run.is_open and not call.header.is_external:
-            run.pinned.append(PinnedCall(call.to, call.ticket, size))
+            run.pinned.append(PinnedCall(call.to, call.ticket, size))  # The run acknowledges these at its end.
         elif call.hold is None or (run is not None and run.is_stored):  # A run that has failed still needs its hold.
             self._acks.add(call.to, call.ticket, size)
+
+
+def _judge(call: _Call, error: CallError, attempt: int, *, has_time: bool) -> _Verdict:
+    """Decide what follows a failed attempt."""
+    if not _is_retryable(error):
+        hides_earlier_attempt = error._unsent_because and not call.header.is_first
+        return _Verdict.RAISE_IN_DOUBT if hides_earlier_attempt else _Verdict.RAISE
+    if not has_time:
+        is_only_timeout = attempt == 1 and isinstance(error, CallTimeout)
+        return _Verdict.RAISE if is_only_timeout else _Verdict.GIVE_UP
+    if error.reason != (RETRY, wire.FULL):
+        return _Verdict.RETRY
+    if _fills_key_alone(call):
+        return _Verdict.GIVE_UP
+    return _Verdict.RETRY if _is_key(call.given) else _Verdict.RETRY_WITHOUT_HOLD
 
 
 def _fills_key_alone(call: _Call) -> bool:
@@ -269,8 +331,9 @@ def _is_retryable(error: CallError) -> bool:
     return isinstance(error, (CallTimeout, NodeDown, NoProc)) or (type(reason) is Atom and reason in _RETRY_AFTER)
 
 
-def _gave_up(call: _Call, last: CallError, may_have_run: bool) -> CallError:
+def _gave_up(call: _Call) -> CallError:
     """The last error may say "not sent", which need not hold for the earlier attempts."""
+    last = call.last_error or CallTimeout(TIMEOUT)
     what = f"no answer from {call.to!r} within {call.timeout:g} s"
     if isinstance(last, Refused):
         _, why = last.reason
@@ -280,7 +343,7 @@ def _gave_up(call: _Call, last: CallError, may_have_run: bool) -> CallError:
     if is_full:
         what = f"{call.to!r} has no room for another reply"
         why = f"{why}. {replies.describe_limit(is_held=call.hold is not None)}"
-    if not may_have_run and (isinstance(last, Overloaded) or is_full):
+    if not call.may_have_effect and (isinstance(last, Overloaded) or is_full):
         return Overloaded._unsent(TIMEOUT, what, why)
     text = f"{what}, and the call may have taken effect. Its last attempt: {why}"
     if call.was_rejected and not isinstance(last, Overloaded):  # A late retry may be admitted, and then time out.

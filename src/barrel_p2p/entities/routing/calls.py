@@ -54,6 +54,7 @@ async def call_entity(router: Resolver, call: NamedCall, server: Pid | None, tim
         if type(answer) is not Failure:
             return answer
         if request is not call.request and _is_rejection(answer):
+            call.doubtful_attempts -= 1
             raise overloaded(call.to, call.location())
         if not answer.is_missed or len(missed) == MOST_RESTARTS:
             raise call.error(answer)
