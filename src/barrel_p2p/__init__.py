@@ -27,7 +27,7 @@ __getattr__, __dir__, __all__ = exports(
         "barrel_p2p.entities.entity": "Entity",
         "barrel_p2p.errors": """
             AuthError BadTag BarrelError CallError CallTimeout ChannelOverflow ConfigError DecodeError
-            EncodeError Exit ExitReason HandshakeError InternalError LockLost MapClosed MessageTooLarge
+            EncodeError Exit ExitReason FlushError HandshakeError InternalError LockLost MapClosed MessageTooLarge
             MigrationDisabled
             MigrationError MigrationTimeout NameTaken NodeDown NoProc NotConnected NotDialer
             NotInProcess NotSupported Overloaded ProtocolError ReceiveConflict Refused RemoteError StaleEpoch

@@ -16,6 +16,7 @@ from barrel_p2p.errors import (
     EncodeError as EncodeError,
     Exit as Exit,
     ExitReason as ExitReason,
+    FlushError as FlushError,
     HandshakeError as HandshakeError,
     InternalError as InternalError,
     LockLost as LockLost,

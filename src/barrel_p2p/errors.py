@@ -7,7 +7,7 @@ The class of an error says whose fault it is. The message says what failed and w
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Self
+from typing import Any, Literal, Self
 
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import shown
@@ -88,6 +88,17 @@ class StoreError(BarrelError, OSError):
         super().__init__(message)
         self.corrupt = corrupt
         """Whether the file itself is damaged."""
+
+
+class FlushError(BarrelError):
+    """No other member is known to have this node's writes to a map. They stay, and may still reach other nodes."""
+
+    reason: Literal["no_holder", "refused", "timeout"]
+    """No other living member has the map open, a member has refused a write, or no member has answered in time."""
+
+    def __init__(self, message: str, reason: Literal["no_holder", "refused", "timeout"] = "timeout") -> None:
+        super().__init__(message)
+        self.reason = reason
 
 
 class StaleEpoch(BarrelError):

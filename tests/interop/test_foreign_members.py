@@ -6,7 +6,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
-from barrel_p2p import Atom, receive
+from barrel_p2p import Atom, FlushError, receive
 from barrel_p2p.membership import erlang_invitations
 from barrel_p2p.support.backoff import Backoff
 from foreign import ForeignNode
@@ -192,6 +192,25 @@ async def test_synced_waits_for_a_slow_copy_but_not_for_an_empty_or_absent_one(c
         asyncio.get_running_loop().call_later(1.5, theirs.flowing.set)
         await pages.synced()
         assert len(pages) == 100
+
+
+@pytest.mark.parametrize("as_neighbour", [True, False])
+async def test_an_erlang_member_confirms_a_flush(cluster, as_neighbour):
+    alice = await cluster.node("alice")
+    async with ForeignNode(ERL, cookie=COOKIE) as erl:
+        erl.library.open_map("others")
+        await meet(alice, erl, as_neighbour=as_neighbour)
+        ours = alice.maps.open("orders")
+        ours.update({1: 1, 2: 2})
+        with pytest.raises(FlushError) as raised:
+            await ours.flush()
+        assert raised.value.reason == "no_holder"
+        theirs = erl.library.open_map("orders")
+        await ours.flush()
+        assert theirs.contents() == {1: 1, 2: 2}
+        ours.clear()
+        await ours.flush()
+        assert theirs.contents() == {}
 
 
 async def test_a_copy_on_a_node_that_is_no_neighbour_is_found(cluster, monkeypatch):

@@ -31,5 +31,6 @@ def test_values_removals_and_broadcasts_during_a_rolling_upgrade(tmp_path, last_
             programs[name].stop()
             programs[name] = start(TODAY, name)
             step(number, writer=NAMES[1])
+            programs[name].ask("flush")  # At first, only nodes of the last release can confirm it.
         heard, _ = programs[NAMES[-1]].ask("has_step", len(NAMES), NAMES)
         assert heard == [len(NAMES)], "upgraded neighbours repeat nothing"

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any, Final
 
-from barrel_p2p import Atom, Refused
+from barrel_p2p import Atom, FlushError, Refused
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.client import client, client_parser
 from barrel_p2p.cli.terms import argument, as_json, show
@@ -61,13 +61,13 @@ async def run(arguments: argparse.Namespace) -> None:
         await visitor.node.join(visitor.target)
         copy = visitor.node.maps.open(arguments.map, **_NO_LIMITS)
         await copy.synced()
-        member = await _find_member(visitor.node, copy)
+        await _require_member(visitor.node, copy)
         if arguments.action == "maps show":
             shown = copy if key is _ABSENT else _value_of(copy, key)
             print(_whole_json(shown) if arguments.json else show(shown))
         else:
             was_absent = value is _ABSENT and key not in copy
-            await _change(visitor.node, copy, member, key, value)
+            member = await _change(visitor.node, copy, key, value)
             print(f"the map had no key {show(key)}" if was_absent else f"{member} has the change", file=sys.stderr)
 
 
@@ -78,11 +78,9 @@ def _whole_json(value: Any) -> str:
     return text
 
 
-async def _find_member(node: Node, copy: ReplicatedMap) -> Atom:
-    member = await node._service(MapsService).syncing.find_member(copy.name, copy._replica)
-    if member is None:
+async def _require_member(node: Node, copy: ReplicatedMap) -> None:
+    if await node._service(MapsService).syncing.find_member(copy.name, copy._replica) is None:
         raise Refused(f"no member that answers has the map {copy.name} open. Check its name")
-    return member
 
 
 def _value_of(copy: ReplicatedMap, key: Any) -> Any:
@@ -91,27 +89,19 @@ def _value_of(copy: ReplicatedMap, key: Any) -> Any:
     return copy[key]
 
 
-async def _change(node: Node, copy: ReplicatedMap, member: Atom, key: Any, value: Any) -> None:
-    """Set or remove a key. A member refuses an entry in silence, so only a new copy of its map shows the outcome."""
-    syncing = node._service(MapsService).syncing
-    before = copy.get(key, _ABSENT)
+async def _change(node: Node, copy: ReplicatedMap, key: Any, value: Any) -> Atom | None:
+    """Set or remove a key. Return the member that has the change."""
     _write(copy, key, value)
-    is_delivered = await syncing.send_writes(copy._replica, member)
-    node.maps.close(copy.name)
-    theirs = node.maps.open(copy.name, **_NO_LIMITS)
-    has_answered = is_delivered and await syncing.fetch(theirs._replica, member)
-    if has_answered and value is _ABSENT and key in theirs:
-        # A late broadcast may have brought the old value. The member sends a tombstone only for a key that we have.
-        has_answered = await syncing.fetch(theirs._replica, member)
-    if not has_answered:
-        raise Refused(f"{member} doesn't answer, so it may or may not have the change. It is safe to retry")
-    after = theirs.get(key, _ABSENT)
-    if _are_equal(after, value):
-        return
-    if _are_equal(after, before):
-        causes = "the validator of the map rejects the value, the value is too large, or the map is full"
-        raise Refused(f"{member} has refused the change: {causes}. Its log has the reason")
-    raise Refused(f"another writer has changed the key {show(key)} at the same time. Check its value")
+    try:
+        await copy.flush()
+        if not _are_equal(copy.get(key, _ABSENT), value):
+            raise Refused(f"another writer has changed the key {show(key)} at the same time. Check its value")
+    except FlushError as error:
+        advice = "" if error.reason == "refused" else ". A member may or may not have the change. It is safe to retry"
+        raise Refused(f"{error}{advice}") from None
+    finally:
+        node.maps.close(copy.name)  # Otherwise the stop would deliver a change that has failed.
+    return copy._flushing.member
 
 
 def _write(copy: ReplicatedMap, key: Any, value: Any) -> None:

@@ -16,6 +16,7 @@ from typing import Any, Final, Never, NoReturn, TypeVar, overload
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import MapClosed
 from barrel_p2p.maps.disk import MapFile
+from barrel_p2p.maps.flushing import Flushing
 from barrel_p2p.maps.former import FormerEntries
 from barrel_p2p.maps.syncing import Syncing
 from barrel_p2p.maps.watches import Key, MapChange, MapWatches, Value
@@ -24,7 +25,7 @@ from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.process.time_slice import cooperative
 from barrel_p2p.process.watch import Watch
-from barrel_p2p.replication.entry import Entry
+from barrel_p2p.replication.entry import BUCKET_SHIFT, Entry
 from barrel_p2p.replication.map_state import MapState, Remove
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.service import Replication
@@ -120,6 +121,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             anti_entropy_s=anti_entropy_ms / 1000,
             has_holders=True,
         )
+        self._flushing = Flushing(context, name, state, self._replica, syncing)
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -313,7 +315,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
 
     def _begin_write(self) -> int:
         """Return the time of the write."""
-        self._check_open()
+        len(self._view)  # ``_check_open``, without the cost of a call
         self._replica.check_idle()
         return self._context.wall_ms()
 
@@ -322,6 +324,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             self._file.save(entry)
         change = self._state.map.store(entry)
         self._replica.machine.note_write(entry.stamp)
+        self._flushing.written.add(entry.digest >> BUCKET_SHIFT)
         self._changed((change,))
         self._announce_soon(entry)
 
@@ -433,6 +436,28 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             NotConnected: All contacts refuse this node, or a node does whose entries nobody else has.
         """
         await self._syncing.catch_up(self.name, self._replica)
+        self._check_open()
+
+    async def flush(self, timeout: float | None = 10.0) -> None:
+        """Wait until another member has each write that this node has made since it opened the map.
+
+        ::
+
+            orders["17"] = "paid"
+            await orders.flush()
+
+        A later write of the same key counts in its place. A client doesn't count as a member.
+
+        Args:
+            timeout: Seconds to wait. ``None`` waits for ever.
+
+        Raises:
+            FlushError: No other member has the map open, a member has refused a write, or the time is up. The writes
+                stay in this copy. A refused write fails each ``flush`` until you replace or remove its key.
+            MapClosed: The map is closed, or is closed meanwhile.
+        """
+        self._check_open()
+        await self._flushing.flush(timeout)
         self._check_open()
 
     def statistics(self) -> MapStatistics:

@@ -36,6 +36,7 @@ from barrel_p2p.replication.map_state import MAX_ENTRIES, TOMBSTONE_TTL_MS, MapS
 from barrel_p2p.replication.ormap import MAX_BYTES
 from barrel_p2p.replication.service import Replication, check_anti_entropy
 from barrel_p2p.replication.wire import Rules
+from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom
@@ -47,6 +48,17 @@ MAX_VALUE_BYTES: Final = 1 << 20  # each value travels through every node in one
 CATCH_UP_S: Final = 60.0  # A map keeps a node that has joined from being ready for at most this time.
 DRAIN_S: Final = 20.0  # for copies and writes when the node stops; gunicorn kills a worker after 30 s
 LAST_WRITES_S: Final = 4.0  # for what processes write as they end; a part of ``CLOSING_S`` in ``node/stop_steps.py``
+
+#: The reasons for which a copy refuses the entries of other nodes.
+NO_FAULTS: Final = ("removed_before", "dead_node")
+REFUSALS: Final = {
+    "invalid_value": "its validator rejects the value",
+    "check_failed": "its validator has raised an exception",
+    "full": "it is full: raise max_entries or max_bytes",
+    "key_too_large": "the key is too large",
+    "value_too_large": "the value exceeds max_value_bytes",
+    "future": "the clock of the writer is more than a day ahead",
+}
 
 Validator = Callable[[Any], bool]
 
@@ -102,6 +114,7 @@ class MapsService(NodeService):
         self._prunings: dict[Atom, Pruning] = {}
         self._installers = Installers()  # of the validators
         self._overflowed: set[Atom] = set()  # the maps that have warned of it
+        self._refusals = RepeatLog(log, logging.WARNING, context.runtime.loop)
         self._sharing = Sharing(context, membership)
         self.syncing = Syncing(context, overlay, replication, membership, joining, self._sharing.holders)
         self._erlang_copies = ErlangCopies(context, membership, self._sharing.holders, self._replicas)
@@ -154,7 +167,8 @@ class MapsService(NodeService):
             if pruning is not None:
                 self._prunings[name] = pruning
                 pruning.start(opened._replica, state.map.writers)
-            self._sharing.add(name, Shared(opened._replica, f"map {name}", is_volatile=file is None))
+            is_volatile = file is None or self._context.is_client  # The files of a client end with it.
+            self._sharing.add(name, Shared(opened._replica, f"map {name}", is_volatile))
             self._catching_up[name] = start_task(self._catch_up(opened), self._context.runtime.loop, context=Context())
         finally:
             del self._opening[name]
@@ -174,8 +188,16 @@ class MapsService(NodeService):
             check_size=self._context.check_size,
             adjustable=True,
             on_overflow=partial(self._warn_of_overflow, name),
+            on_refusal=partial(self._warn_of_refusal, name),
             catches_up=True,
         )
+
+    def _warn_of_refusal(self, name: Atom, reason: str) -> None:
+        """A client logs nothing, because no writer relies on its copy."""
+        if reason not in NO_FAULTS and not self._context.is_client:
+            why = REFUSALS.get(reason, "its sender is faulty, or has a newer version")
+            text = f"the map {name} has refused an entry of another node, because {why} ({reason})"
+            self._refusals.log((name, reason), text)
 
     def _warn_of_overflow(self, name: Atom) -> None:
         if name not in self._overflowed:
@@ -287,6 +309,7 @@ class MapsService(NodeService):
             for name in [*self.opened, *self._opening]:
                 self.close(name)
             self._sharing.stop()
+            self._refusals.close()
 
 
 def _file_name(name: Atom) -> str:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from typing import Final
 from weakref import WeakSet
 
@@ -78,7 +78,7 @@ class Syncing:
         near = [node for node in self._overlay.responsive if not self._table[node].is_client or not holders]
         linked = [node for node in self._overlay.linked if not self._table[node].is_client]
         members = dict.fromkeys([*self._table.members(), *linked])
-        unsure = [node for node in members if self._is_near(node) or self._holders.is_unknown(node)]
+        unsure = [node for node in members if self.is_near(node) or self._holders.is_unknown(node)]
         nodes = dict.fromkeys([*known, *near, *unsure])
         return [node for node in nodes if node != self._kernel.name and not self._is_gone(node, holders)]
 
@@ -89,7 +89,7 @@ class Syncing:
             return False
         return self._table.is_gone(peer)
 
-    def _is_near(self, node: Atom) -> bool:
+    def is_near(self, node: Atom) -> bool:
         peer = self._table[node]
         return peer.is_connected and peer.is_responsive
 
@@ -136,12 +136,12 @@ class Syncing:
                 raise NotConnected(f"the map {name} can't catch up: {self._kernel.connections.away(refusing)}")
             else:
                 delay = RETRY.after(delay)
-                await self._wait_for_change(name, replica, delay)
+                await self.wait_for_change(name, replica, delay)
                 failed.clear()
 
-    async def _wait_for_change(self, name: Atom, replica: ReplicaDriver, timeout: float) -> None:
+    async def wait_for_change(self, name: Atom, replica: ReplicaDriver, timeout: float) -> None:
         def ways() -> list[tuple[Atom, bool]]:
-            return [(node, self._is_near(node)) for node in self.sources(name)]
+            return [(node, self.is_near(node)) for node in self.sources(name)]
 
         before = ways()
         await wait_until(lambda: replica.is_closed or ways() != before, self.news, timeout)
@@ -159,7 +159,7 @@ class Syncing:
     ) -> None:
         """Pull until ``merged`` grows. Connected holders are asked again, because they may be catching up too."""
         holders = self._holders.of(name)
-        near = [node for node in dict.fromkeys([*missing, *holders]) if self._is_near(node) and node not in failed]
+        near = [node for node in dict.fromkeys([*missing, *holders]) if self.is_near(node) and node not in failed]
         far = self._kernel.rng.choice([node for node in missing if node in holders] or missing)
         for peer in dict.fromkeys([*near, far]):
             outcome = await self._copy_from(replica, peer)
@@ -177,33 +177,37 @@ class Syncing:
                 return
 
     async def _copy_from(self, replica: ReplicaDriver, peer: Atom) -> Outcome:
-        was_near = self._is_near(peer)
+        was_near = self.is_near(peer)
         outcome = await pull(self._membership, replica, peer)
         if not was_near and peer not in replica.machine.partners:
             self._overlay.idle.release(peer)
         return outcome
 
-    # --- the copy of one member, for ``barrel maps`` ------------------------------------------------------------------
+    # --- the copy of one member ---------------------------------------------------------------------------------------
+
+    async def learn_holders(self, name: Atom, replica: ReplicaDriver) -> None:
+        """Wait until ``members`` can be trusted, or the replica is closed."""
+        await wait_until(lambda: self.has_joined or replica.is_closed, self.news)
+        await self._replication.filled(HOLDERS)
+        if not self._holders.of(name):
+            await self._await_leases(name)
+
+    def members(self, name: Atom) -> list[Atom]:
+        """The other members that may have a map, the best one to ask first."""
+        holders = self._holders.of(name)
+        members = [node for node in self.sources(name) if not self._table[node].is_client]
+        return sorted(members, key=lambda node: (node not in holders, not self.is_near(node)))
+
+    def waiting_for(self, member: Atom) -> AbstractContextManager[None]:
+        """Within this block, a silent path shows in the member's record. Nobody then waits for it twice."""
+        return self._membership.paths.waiting_for(member)
 
     async def find_member(self, name: Atom, replica: ReplicaDriver) -> Atom | None:
         """Return a member that has the map and answers. Its entries are merged by then."""
-        holders = self._holders.of(name)
-        members = [node for node in self.sources(name) if not self._table[node].is_client]
-        members.sort(key=lambda node: (node not in holders, not self._is_near(node)))
-        for member in members:
-            if await self.fetch(replica, member):
+        for member in self.members(name):
+            if await pull(self._membership, replica, member) not in ("failed", "absent"):
                 return member
         return None
-
-    async def fetch(self, replica: ReplicaDriver, member: Atom) -> bool:
-        """Merge the copy of a member. Return False if it has none, or doesn't answer."""
-        return await pull(self._membership, replica, member) not in ("failed", "absent")
-
-    async def send_writes(self, replica: ReplicaDriver, member: Atom) -> bool:
-        """Deliver the writes of a copy that will be closed. Return whether the member has got them."""
-        await asyncio.sleep(0)  # A write is announced in the next turn of the event loop.
-        since = replica.begin_hand_over()
-        return since is None or await replica.deliver(member, since)
 
     # --- stopping -----------------------------------------------------------------------------------------------------
 
@@ -216,7 +220,7 @@ class Syncing:
             failure = await self._deliver(name, replica, since, is_volatile)
         elif may_know_more:
             await self._pass_on(name, replica)
-        silent = await replica.finish_copies(self._is_near)
+        silent = await replica.finish_copies(self.is_near)
         if silent is not None:
             return f"{silent} doesn't answer"
         return failure
@@ -250,7 +254,7 @@ class Syncing:
             return "it has not joined its cluster"
         may_have_arrived = False
         for peer in dict.fromkeys([*holders, *filter(self._holders.is_unknown, neighbours)]):
-            is_hopeless = peer not in holders and not self._is_near(peer)
+            is_hopeless = peer not in holders and not self.is_near(peer)
             if is_hopeless or not await replica.deliver(peer, since):
                 continue
             if peer in self._holders.of(name):

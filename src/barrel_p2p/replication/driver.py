@@ -28,8 +28,10 @@ from barrel_p2p.replication.batches import Batches
 from barrel_p2p.replication.detours import Detours
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.joiner import Joiner
+from barrel_p2p.replication.receipts import EqualBuckets, MissingEntries, Receipt
 from barrel_p2p.replication.replica import Replica
-from barrel_p2p.replication.wire import DELTA, delta_slices
+from barrel_p2p.replication.wire import DELTA, delta_parts, delta_slices
+from barrel_p2p.support.blocks import contextmanager
 from barrel_p2p.support.futures import set_result, waiting_in
 from barrel_p2p.support.slices import in_slices
 from barrel_p2p.term.types import Atom, Reference
@@ -86,6 +88,7 @@ class ReplicaDriver(PeerDriver):
         self._batches = Batches(self._send_delta)
         self._marks: dict[Atom, int] = {}  # under way to each peer
         self._tickets: dict[asyncio.Future[events.Outcome], Reference | None] = {}  # with the call to Erlang
+        self._receipt: Receipt | None = None  # while a flush listens to a peer
         self.filled = asyncio.Event()  # clear while ``Replica.is_filling``
 
     @property
@@ -107,7 +110,7 @@ class ReplicaDriver(PeerDriver):
 
     # --- catching up --------------------------------------------------------------------------------------------------
 
-    async def pull(self, node: Atom, *, relay: Atom | None = None) -> events.Outcome:
+    async def pull(self, node: Atom, *, relay: Atom | None = None, buckets: Sequence[int] = ()) -> events.Outcome:
         """Merge what a node has. It must be connected, unless the neighbour ``relay`` passes the messages on."""
         channel = self._context.channel(relay or node)
         if self._stopped or channel is None:
@@ -116,7 +119,7 @@ class ReplicaDriver(PeerDriver):
             return await self._pull_from_erlang(channel)
         peer = node if relay is None else self._detours.open(node, relay)
         with waiting_in(self._tickets) as ticket:
-            self.tell(events.PullAsked(peer, ticket, node))
+            self.tell(events.PullAsked(peer, ticket, node, buckets))
             try:
                 return await ticket
             finally:
@@ -193,6 +196,37 @@ class ReplicaDriver(PeerDriver):
                 return False
         return is_last
 
+    # --- confirming writes --------------------------------------------------------------------------------------------
+
+    async def deliver_entries(self, peer: Atom, entries: Iterable[Entry]) -> bool:
+        """Send entries of a map to a node. Return whether it has merged or refused them."""
+        if self._context.channel(peer) is None and not await self._context.ping(peer, STOP_PATIENCE_S):  # dials
+            return False
+        self.tell(events.SendAsked(peer, delta_parts(entries)))
+        return await self._flush(peer)
+
+    async def ask_for_digests(self, receipt: EqualBuckets) -> None:
+        """The receipt stays empty if the peer runs Erlang, lacks the replica, or is busy with a copy or a round."""
+        channel = self._context.channel(receipt.peer)
+        if channel is not None and channel.is_python:
+            digest = (Atom("digest"), self._context.name, receipt.number, self.machine.root, None)
+            with self._listening(receipt):
+                self._send_what_fits(receipt.peer, digest)
+                await self._context.ping(receipt.peer, STOP_PATIENCE_S)
+
+    async def pull_buckets(self, receipt: MissingEntries, buckets: Sequence[int]) -> events.Outcome:
+        """Show these buckets of a peer to the receipt. An Erlang node sends its whole copy."""
+        with self._listening(receipt):
+            return await self.pull(receipt.peer, buckets=buckets)
+
+    @contextmanager
+    def _listening(self, receipt: Receipt) -> Iterator[None]:
+        self._receipt = receipt
+        try:
+            yield
+        finally:
+            self._receipt = None
+
     # --- writing ------------------------------------------------------------------------------------------------------
 
     def write(self, operation: Any) -> None:
@@ -243,9 +277,14 @@ class ReplicaDriver(PeerDriver):
         """Take ``{'$barrel_p2p_replica', Message}`` of the replica on a peer."""
         match term:
             case (Atom() as tag, message) if tag == REPLICA:
-                self._arrived(self._detours.channel(peer), message, partial(events.DirectReceived, peer))
+                self._arrived(self._detours.channel(peer), message, partial(self._direct, peer))
             case (Reference() as reference, _):
                 self._erlang_replied(reference)
+
+    def _direct(self, peer: Atom, message: Any) -> events.Event:
+        if self._receipt is not None and self._receipt.peer == peer:
+            self._receipt.heard(message)
+        return events.DirectReceived(peer, message)
 
     def broadcast_received(self, payload: Any, peer: str | None) -> None:
         if peer is not None:  # else it is ours

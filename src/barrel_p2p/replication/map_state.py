@@ -43,6 +43,7 @@ from barrel_p2p.replication.past_writers import PastWriters
 from barrel_p2p.replication.vector_wire import read_past, read_vector, write_vector
 from barrel_p2p.replication.version_vector import NOTHING, Row, VersionVector
 from barrel_p2p.replication.wire import (
+    ANY_ENTRY,
     AROUND_KEY,
     AROUND_VALUE,
     ENTRIES,
@@ -129,6 +130,7 @@ class MapState:
         check_size: Gets the encoded size of each large put, and raises if it is too large for other nodes.
         adjustable: Whether the user chose the limits. Errors then name the option.
         on_overflow: Called when tombstones were collected early, for lack of room.
+        on_refusal: Gets each reason for which a merge has refused entries.
         catches_up: Whether the owner calls ``caught_up``. Otherwise a file is taken to have all writes of this node.
     """
 
@@ -149,6 +151,7 @@ class MapState:
         check_size: Callable[[int], None] = lambda size: None,
         adjustable: bool = False,
         on_overflow: Callable[[], None] = lambda: None,
+        on_refusal: Callable[[str], None] = lambda reason: None,
         catches_up: bool = False,
     ) -> None:
         self.node = node
@@ -165,6 +168,7 @@ class MapState:
         self._check_size = check_size
         self._adjustable = adjustable
         self._on_overflow = on_overflow
+        self._on_refusal = on_refusal
         self._catches_up = catches_up
         self._doubts_file = False  # our span ends where that of the file ends
         self._collected = 0  # no tombstone with a greater stamp was collected here
@@ -302,6 +306,8 @@ class MapState:
             applied.merged.append(delta)
         elif merged.changes:
             applied.merged.append(delta_term([change.new for change in merged.changes if change.new is not None]))
+        for reason in read.refused:
+            self._on_refusal(reason)
         applied.changes, applied.refused = merged.changes, read.refused
         return applied
 
@@ -365,9 +371,8 @@ class MapState:
             vector: The last ``testimony``. It may only be given if every write since then is on disk.
         """
         refused: Counter[str] = Counter()
-        rules = Rules(max_ahead_ms=1 << 48, max_value_bytes=1 << 32, max_key_bytes=1 << 32)
         for delta in deltas:
-            read = read_entries(delta, rules, wall_ms)
+            read = read_entries(delta, ANY_ENTRY, wall_ms)
             self.map.merge(read.entries, bounded=False)
             own = self._learn(read.entries, wall_ms)
             self.clock.restore(own)

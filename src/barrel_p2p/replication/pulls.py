@@ -18,7 +18,7 @@ like that until a peer that has caught up has answered, or until a further whole
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from random import Random
 from typing import Any, Final
 
@@ -31,12 +31,14 @@ from barrel_p2p.term.types import Atom
 
 NEARLY_EMPTY: Final = 1000  # entries; with more, a round with each neighbour costs less than a pull
 SILENCE_S: Final = 10.0  # until a pull counts as lost, as for a round
+UNEQUAL: Final = 1  # in place of the digest of a bucket, so that the peer sends that bucket
 
 
 class _Pull(Struct):
     peer: Atom
     ticket: Any  # None: nobody asked for it
     node: Atom  # ``peer`` may be a detour to it
+    buckets: Sequence[int]  # These are wanted even if they are equal.
     number: int = 0
     heard_at: float = 0.0
     has_entries: bool = False
@@ -80,12 +82,12 @@ class Pulls:
             return False
         return self._lacks_tombstones and (self._is_nearly_empty or not self.is_complete)
 
-    def add(self, peer: Atom, ticket: Any, now: float, node: Atom | None = None) -> None:
+    def add(self, peer: Atom, ticket: Any, now: float, node: Atom | None = None, buckets: Sequence[int] = ()) -> None:
         """Pull from ``peer`` after the others. With a ticket, ``Pulled`` reports the end."""
         if ticket is None and any(pull.peer == peer for pull in self._queue):
             return
         self.is_filling = self._wants_values
-        self._queue.append(_Pull(peer, ticket, node or peer))
+        self._queue.append(_Pull(peer, ticket, node or peer, buckets))
         if len(self._queue) == 1:
             self._begin(now)
 
@@ -118,7 +120,7 @@ class Pulls:
         pull = self._queue[0]
         pull.number, pull.heard_at = self._rng.getrandbits(30), now
         pull.is_whole = self._wants_tombstones_of(pull.node)
-        sums = {} if pull.is_whole else self._state.map.used_sums()
+        sums = {} if pull.is_whole else self._state.map.used_sums() | dict.fromkeys(pull.buckets, UNEQUAL)
         self._emit(Pull(pull.peer, pull.number, write_sparse(sums)))
 
     def _is_last_whole_copy(self, pull: _Pull, outcome: Outcome) -> bool:

@@ -99,6 +99,7 @@ from barrel_p2p.replication.replica_events import (
     Persist,
     PullAsked,
     PushAsked,
+    SendAsked,
     SendTo,
     Started,
     WriteAsked,
@@ -282,6 +283,9 @@ class Replica(TableMachine[Event, Action]):
         self.unconfirmed = None
         self.may_know_more = False
 
+    def _on_send_asked(self, event: SendAsked) -> None:
+        self._send(event.peer, self._syncs(event.deltas))
+
     def _on_delivery_asked(self, event: DeliveryAsked) -> None:
         if self._map is None:
             runs_erlang = event.peer in self._peers and not self._peers[event.peer].python
@@ -435,7 +439,7 @@ class Replica(TableMachine[Event, Action]):
     # --- pulls --------------------------------------------------------------------------------------------------------
 
     def _on_pull_asked(self, event: PullAsked) -> None:
-        self._pulls.add(event.peer, event.ticket, self._now, event.node)
+        self._pulls.add(event.peer, event.ticket, self._now, event.node, event.buckets)
 
     def _on_copy_asked(self, event: CopyAsked) -> None:
         self._request_sync(event.peer)

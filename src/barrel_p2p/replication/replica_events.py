@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Literal
 
 from msgspec import Struct
@@ -80,15 +80,19 @@ class Drained(Struct, frozen=True):
 
 
 class PullAsked(Struct, frozen=True):
-    """The user wants what ``peer`` has. ``Pulled`` returns the ticket. ``node`` is at the end of a detour."""
+    """The user wants what ``peer`` has. ``Pulled`` returns the ticket. ``node`` is at the end of a detour.
+
+    The peer is to send ``buckets`` even if they are equal to ours.
+    """
 
     peer: Atom
     ticket: Any
     node: Atom | None = None
+    buckets: Sequence[int] = ()
 
 
 class CopyAsked(Struct, frozen=True):
-    """The same for a peer that answers no pulls."""
+    """An Erlang node, which answers no pulls, is to send its whole copy."""
 
     peer: Atom
 
@@ -143,6 +147,13 @@ class PartnersChanged(Struct, frozen=True):
     partners: Sequence[Atom]
 
 
+class SendAsked(Struct, frozen=True):
+    """``peer`` is to get these deltas, at its own pace."""
+
+    peer: Atom
+    deltas: Iterator[Any]
+
+
 class DeliveryAsked(Struct, frozen=True):
     """The node stops, and ``peer`` is to get its writes from the stamp ``since`` on."""
 
@@ -156,7 +167,7 @@ class Closing(Struct, frozen=True):
 
 Event = (
     Started | WriteAsked | BroadcastReceived | DirectReceived | PeerUp | PeerDown | Drained | PullAsked | CopyAsked
-    | CaughtUp | PartnersChanged | DeliveryAsked | PushAsked | Closing | TimerFired
+    | CaughtUp | PartnersChanged | SendAsked | DeliveryAsked | PushAsked | Closing | TimerFired
     | PeerSilent | CompareAsked | DeltaLearned | CopiesMerged | HolderChanged | HandOverBegan | WriterReturned
 )  # fmt: skip
 

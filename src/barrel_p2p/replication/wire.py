@@ -69,6 +69,10 @@ class Rules(Struct, frozen=True):
         return min(self.max_key_bytes, self.max_value_bytes, SMALL_BYTES)
 
 
+#: For entries that are on this node's own disk, or that are only compared.
+ANY_ENTRY: Final = Rules(max_ahead_ms=1 << 48, max_value_bytes=1 << 32, max_key_bytes=1 << 32)
+
+
 class Read(Struct):
     """The good entries of a message, and the number of refused ones by reason."""
 

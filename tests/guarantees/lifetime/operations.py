@@ -288,6 +288,11 @@ async def put(bench):
     bench.promised.add(key)
 
 
+def put_and_flush(bench):
+    bench.map[bench.new_key()] = 1
+    return bench.map.flush()
+
+
 async def clear(bench):
     await bench.map.aupdate(dict.fromkeys(range(60)))
     await bench.map.aclear()
@@ -319,6 +324,7 @@ SHARED = [
     writing("ReplicatedMap.put", put, MapClosed, gives_way=False, situations=STARTED),
     writing("ReplicatedMap.aclear", clear, MapClosed, situations=STARTED),
     Operation("ReplicatedMap.synced", lambda b: b.node.maps.open("late").synced(), undo=closing("late")),
+    Operation("ReplicatedMap.flush", put_and_flush, MapClosed, situations=STARTED),
     voting("Election.lock", lambda b: lock(b.node), LockLost),
     voting("Election.lock, held", lambda b: lock(b.node, idle), situations=("during_stop",)),
     of_process("Election.lead", lambda b: b.node.election.lead("lock"), undo=resign),
@@ -471,6 +477,7 @@ WITHOUT_WAIT = [
     Operation("Global.register_name, taken", lambda b: b.node.global_.register_name("worker", b.pid)),
     Operation("Registry.whereis, found", lambda b: b.node.registry.whereis("workers")),
     Operation("ReplicatedMap.synced, caught up", lambda b: b.map.synced()),
+    Operation("ReplicatedMap.flush, no writes", lambda b: b.map.flush()),
     Operation("ReplicatedMap.aupdate, no keys", lambda b: b.map.aupdate()),
     Operation("Node.watch_members, first item", lambda b: anext(b.node.watch_members())),
     Operation("PubSub.publish, no subscriber", lambda b: b.node.pubsub.publish("nobody", 1)),

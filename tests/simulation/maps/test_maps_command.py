@@ -15,7 +15,7 @@ async def delete(node, member, key, after_s):
     copy = node.maps.open("flags")
     await copy.synced()
     await asyncio.sleep(after_s)
-    await maps._change(node, copy, member, key, maps._ABSENT)
+    await maps._change(node, copy, key, maps._ABSENT)
 
 
 @story

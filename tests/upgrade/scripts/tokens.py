@@ -34,6 +34,11 @@ class Tokens:
             copy.discard(f"token {number - 1}")
         self.node.gossip.broadcast("steps", number)
 
+    async def flush(self):
+        """0.11.0 has no ``flush``."""
+        for copy in self.maps:
+            await copy.flush()
+
     async def has_step(self, number, names):
         """Return the broadcasts of this run, and the tombstones of each map."""
         keys = {f"token {number}", *names}

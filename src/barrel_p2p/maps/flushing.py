@@ -1,0 +1,155 @@
+"""``ReplicatedMap.flush``: waits until another member has the writes of this node.
+
+A write only marks its bucket. So a write costs next to nothing, the marks are bounded, and a flush reads only the
+buckets that were written. One *pass* at a time confirms all marked buckets, for all flushes that wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator
+from itertools import chain
+from typing import Final
+
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.errors import FlushError
+from barrel_p2p.maps.syncing import RETRY, Syncing
+from barrel_p2p.replication.driver import ReplicaDriver
+from barrel_p2p.replication.entry import BUCKETS, Entry
+from barrel_p2p.replication.map_state import MapState
+from barrel_p2p.replication.receipts import EqualBuckets, MissingEntries, bucket_of
+from barrel_p2p.replication.replica_events import Outcome
+from barrel_p2p.support.shown import shown
+from barrel_p2p.support.slices import in_slices
+from barrel_p2p.term.types import Atom
+
+BUCKETS_PER_TURN: Final = 16  # of a million entries, they take some 3 ms
+
+Pending = dict[int, list[Entry]]  # by bucket
+
+
+class Flushing:
+    """The unconfirmed writes of one map.
+
+    Invariant: each unconfirmed write has a stamp of at least ``_since``. Its bucket is in ``written``, or the running
+    pass has it.
+
+    Attributes:
+        written: A writer adds the bucket of each entry.
+        member: The member that has confirmed the latest writes.
+    """
+
+    def __init__(
+        self, context: ServiceContext, name: Atom, state: MapState, replica: ReplicaDriver, syncing: Syncing
+    ) -> None:
+        self._context = context
+        self._name = name
+        self._state = state
+        self._replica = replica
+        self._syncing = syncing
+        self.written: set[int] = set()
+        self.member: Atom | None = None
+        self._since = state.clock.last
+        self._lock = asyncio.Lock()
+        self._passes = 0  # that have begun
+        self._confirmed_pass = 0  # the latest one that has succeeded
+        self._obstacle = ""  # what the latest pass has waited for
+
+    async def flush(self, timeout: float | None) -> None:
+        """Return when the earlier writes are confirmed, or the map is closed."""
+        earlier_passes = self._passes
+        try:
+            async with self._context.timeout(timeout), self._lock:
+                while self.written and self._confirmed_pass <= earlier_passes and not self._replica.is_closed:
+                    await self._make_pass()
+        except TimeoutError:
+            text = f"no member has confirmed the writes to the map {self._name} within {timeout} s: {self._obstacle}"
+            raise FlushError(text, "timeout") from None
+
+    async def _make_pass(self) -> None:
+        self._passes += 1
+        begun_at = self._state.clock.last
+        pending: Pending = {bucket: [] for bucket in self.written}
+        self.written.clear()
+        try:
+            async for buckets in in_slices(sorted(pending), BUCKETS_PER_TURN):
+                for bucket in buckets:
+                    entries = self._state.map.entries_in([bucket], BUCKETS)
+                    pending[bucket] = [entry for entry in entries if entry.stamp >= self._since]
+            await self._confirm(pending)
+        finally:
+            self.written.update(pending)
+        if not pending:
+            self._since = begun_at
+            self._confirmed_pass = self._passes
+
+    async def _confirm(self, pending: Pending) -> None:
+        """Remove the buckets that a member confirms. Some stay if the program has replaced a refused write."""
+        delay = 0.0
+        while not self._replica.is_closed:
+            self._obstacle = "this node has not joined its cluster"
+            await self._syncing.learn_holders(self._name, self._replica)
+            silent = []
+            refusing = None
+            for member in self._syncing.members(self._name):
+                if refusing is not None and not self._syncing.is_near(member):
+                    continue  # Members have the same options, so one more refusal isn't worth a dial.
+                self._obstacle = f"{member} doesn't answer"
+                with self._syncing.waiting_for(member):
+                    outcome = await self._ask(member, pending)
+                if not pending:
+                    self.member = member
+                    return
+                if outcome == "failed":
+                    silent.append(member)
+                elif outcome != "absent":
+                    refusing = member
+            if refusing is not None:
+                return self._raise_refusal(refusing, pending)
+            if not (silent or self._replica.is_closed):
+                raise FlushError(f"no other living member has the map {self._name} open", "no_holder")
+            delay = RETRY.after(delay)
+            await self._syncing.wait_for_change(self._name, self._replica, delay)
+
+    async def _ask(self, member: Atom, pending: Pending) -> Outcome:
+        """Give a member what it lacks, and remove from ``pending`` what it then has."""
+        # The digests leave tombstones out, so those are sent in any case.
+        tombstones: list[Entry] = []
+        async for some in in_slices(list(pending.values()), BUCKETS_PER_TURN):
+            tombstones += (entry for entry in chain(*some) if not entry.live)
+        if not await self._replica.deliver_entries(member, tombstones):
+            return "failed"
+        equal = EqualBuckets(member, self._context.rng.getrandbits(30), self._state.map)
+        await self._replica.ask_for_digests(equal)
+        for bucket in equal.buckets & pending.keys():
+            del pending[bucket]
+        return await self._read_back(member, pending) if pending else "complete"
+
+    async def _read_back(self, member: Atom, pending: Pending) -> Outcome:
+        receipt = MissingEntries(member)
+        async for some in in_slices(list(pending.values()), BUCKETS_PER_TURN):
+            receipt.expect(chain(*some))
+        if not await self._replica.deliver_entries(member, _entries_of(pending)):
+            return "failed"
+        outcome = await self._replica.pull_buckets(receipt, list(pending))
+        if outcome not in ("failed", "absent"):
+            pending.clear()
+            for entry in filter(self._may_be_own, receipt.missing.values()):
+                pending.setdefault(bucket_of(entry), []).append(entry)
+        return outcome
+
+    def _may_be_own(self, entry: Entry) -> bool:
+        """Whether an entry is a write of this node, or has replaced one. A tombstone doesn't name its writer."""
+        return not entry.live or self._state.node in entry.dots()
+
+    def _raise_refusal(self, member: Atom, pending: Pending) -> None:
+        """Raise unless later writes have replaced all refused ones."""
+        for entry in _entries_of(pending):
+            if self._state.map.find(entry.index) is entry:
+                what = f"{member} has refused the change of {shown(entry.key)} in the map {self._name}"
+                causes = "the validator of the map rejects the value, the value is too large, or the map is full"
+                raise FlushError(f"{what}: {causes}. Its log has the reason", "refused")
+
+
+def _entries_of(pending: Pending) -> Iterator[Entry]:
+    return chain.from_iterable(list(pending.values()))

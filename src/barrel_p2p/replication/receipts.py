@@ -1,0 +1,81 @@
+"""Finds out which entries of a map a peer has. A peer refuses an entry in silence, so only its copy can tell.
+
+No message serves only this purpose, so it works with every release and with the Erlang library. The digests of the
+peer's buckets settle most entries. The peer then sends the buckets of the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterable
+from typing import Any, Final
+
+from barrel_p2p.replication.digests import read_sums
+from barrel_p2p.replication.entry import BUCKET_SHIFT, BUCKETS, Entry
+from barrel_p2p.replication.ormap import ORMap
+from barrel_p2p.replication.wire import ANY_ENTRY, read_entries
+from barrel_p2p.term.types import Atom
+
+
+class EqualBuckets:
+    """Reads the peer's answer to the digest of a round that goes no further.
+
+    Attributes:
+        buckets: Those in which the peer has the same values as this copy. It is empty until the peer has answered.
+    """
+
+    def __init__(self, peer: Atom, number: int, ours: ORMap) -> None:
+        self.peer: Final = peer
+        self.number: Final = number
+        self._ours = ours
+        self.buckets: set[int] = set()
+
+    def heard(self, message: Any) -> None:
+        match message:
+            case ("agreed", _, self.number, _):
+                self.buckets = set(range(BUCKETS))
+            case ("buckets", _, self.number, data) if theirs := read_sums(data):
+                ours = self._ours.sums(len(theirs))
+                width = BUCKETS // len(theirs)
+                self.buckets = {each for each in range(BUCKETS) if ours[each // width] == theirs[each // width]}
+
+
+class MissingEntries:
+    """Compares entries with the buckets that the peer sends.
+
+    Attributes:
+        missing: The entries for which the peer has shown neither them nor a later write. A removal is missing only if
+            the peer shows an earlier value, because a copy needn't keep the tombstone.
+    """
+
+    def __init__(self, peer: Atom) -> None:
+        self.peer: Final = peer
+        self._ours: dict[Hashable, Entry] = {}
+        self.missing: dict[Hashable, Entry] = {}
+
+    def expect(self, entries: Iterable[Entry]) -> None:
+        for entry in entries:
+            self._ours[entry.index] = entry
+            if entry.live:
+                self.missing[entry.index] = entry
+
+    def heard(self, message: Any) -> None:
+        match message:
+            case ("full_sync", _, delta):
+                for theirs in read_entries(delta, ANY_ENTRY, 0).entries:
+                    self._compare(theirs)
+
+    def _compare(self, theirs: Entry) -> None:
+        ours = self._ours.get(theirs.index)
+        if ours is None:
+            return
+        if theirs.stamp < ours.stamp and (ours.live or theirs.live):
+            self.missing[ours.index] = ours
+        else:
+            self.missing.pop(ours.index, None)
+
+
+Receipt = EqualBuckets | MissingEntries
+
+
+def bucket_of(entry: Entry) -> int:
+    return entry.digest >> BUCKET_SHIFT
