@@ -21,10 +21,7 @@ class BarrelError(Exception):
 
 
 class ConfigError(BarrelError):
-    """An option, a name or a path is wrong. The message says which and why.
-
-    ``option`` is the name of the wrong option. It is ``None`` if the error is not about a single option.
-    """
+    """An option, a name or a path is wrong. The message says which and why."""
 
     def __init__(self, message: str, option: str | None = None) -> None:
         super().__init__(message)
@@ -39,7 +36,7 @@ class NotInProcess(BarrelError):
 class EncodeError(BarrelError, ValueError):
     """A value can't be encoded exactly as an Erlang term. Nothing was sent.
 
-    The message names the attribute or key that is at fault. ``way`` has the steps to it.
+    The message names the attribute or key that is at fault.
     """
 
     def __init__(self, what: str, way: Sequence[str] = ()) -> None:
@@ -49,7 +46,7 @@ class EncodeError(BarrelError, ValueError):
         """The attributes, keys and indexes that lead to the value at fault."""
 
     def in_content(self) -> EncodeError:
-        """The same error without the first step, which leads into a message around the value of the user."""
+        """A copy without the first step of ``way``, which leads into a message around the value of the user."""
         return type(self)(self._what, self.way[1:])
 
 
@@ -79,10 +76,7 @@ class LockLost(BarrelError):
 
 
 class StoreError(BarrelError, OSError):
-    """A write to the disk failed. The operation had no effect, in memory or on other nodes.
-
-    ``corrupt`` is true if the file itself is damaged.
-    """
+    """A write to the disk failed. The operation had no effect, in memory or on other nodes."""
 
     def __init__(self, message: str, *, corrupt: bool = False) -> None:
         super().__init__(message)
@@ -134,8 +128,7 @@ class _ConnectError(ProtocolError):
 class AuthError(_ConnectError):
     """The Ed25519 authentication failed.
 
-    ``reason`` is a short word such as ``key_mismatch``, and ``peer`` is the name that the peer claimed. ``details`` has
-    the values of the message for programs:
+    ``details`` may have these keys:
 
     - ``presented`` and ``pinned``: public keys.
     - ``clock_offset_ms`` and ``allowed_ms``.
@@ -146,7 +139,7 @@ class AuthError(_ConnectError):
 class HandshakeError(_ConnectError):
     """The distribution handshake failed.
 
-    ``reason`` is a short word such as ``bad_cookie``. ``details`` has the values of the message for programs:
+    ``details`` may have these keys:
 
     - ``missing_flags``: the names of the flags.
     - ``release``: the release of a peer that is too old or too new.
@@ -160,7 +153,7 @@ class HandshakeError(_ConnectError):
 
 
 class ExitReason(BarrelError):
-    """A process has ended. Raised within a process, it ends that process. ``reason`` is the Erlang exit reason."""
+    """A process has ended. Raised within a process, it ends that process."""
 
     reason: Any
     """The Erlang exit reason, which can be any term."""
@@ -321,19 +314,16 @@ class StreamClosed(StreamError):
 
 
 class StreamReset(StreamError):
-    """The peer aborted the stream. Data that it had sent before may be lost.
-
-    ``code`` is the error code of the peer. It is 0 if the owner of the stream died there.
-    """
+    """The peer aborted the stream. Data that it had sent before may be lost."""
 
     def __init__(self, message: str, code: int) -> None:
         super().__init__(message)
         self.code = code
-        """The error code that the peer gave."""
+        """The error code that the peer gave. It is 0 if the owner of the stream died there."""
 
 
 class StreamStopped(StreamReset):
-    """The peer has stopped reading. It may continue to write. ``code`` is the error code of the peer."""
+    """The peer has stopped reading. It may continue to write."""
 
 
 class StreamRefused(StreamReset):
@@ -361,10 +351,7 @@ class NotDialer(MigrationError):
 
 
 class RemoteError(BarrelError):
-    """A remote function raised.
-
-    ``kind`` is ``error``, ``exit`` or ``throw``. ``reason`` is the term that was raised, and ``stack`` the stack trace.
-    """
+    """A remote function raised."""
 
     def __init__(self, kind: str, reason: Any, stack: Any = None, message: str | None = None) -> None:
         super().__init__(message if message is not None else f"{kind}: {reason_text(reason)}")
@@ -381,10 +368,7 @@ class InternalError(BarrelError):
 
 
 class WorkerDied(BarrelError):
-    """The worker process of an ``offload`` died before it had a result.
-
-    ``status`` is its exit status. A negative one is the number of the signal that ended it.
-    """
+    """The worker process of an ``offload`` died before it had a result."""
 
     def __init__(self, message: str, status: int) -> None:
         super().__init__(message)

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from barrel_p2p import process
 from barrel_p2p.support import platform
 from harness.paths import ROOT
 
@@ -46,7 +47,7 @@ LAYERS = [
     {"support"},
 ]
 LAYER = {subpackage: layer for layer, subpackages in enumerate(LAYERS) for subpackage in subpackages}
-PURE_TYPES = {"process", "servers"}  # may import in a circle where only a type checker looks
+PURE_TYPES = {"servers"}  # may import in a circle where only a type checker looks. So may the kernel of ``process``.
 #: ``Entity.node`` gives users the whole node, so its annotation has to look up.
 UPWARD_TYPES = {PACKAGE / "entities" / "entity.py"}
 
@@ -134,12 +135,18 @@ def test_imports_point_down_among_the_subpackages_of_entities() -> None:
 
 @pytest.mark.slow
 def test_no_file_imports_in_a_circle() -> None:
+    _, listed = (process.__doc__ or "").split("::")
+    kernel = {PACKAGE / "process" / f"{name}.py" for name in listed.split()}
     for types in (False, True):
         graph = {
             path: {file for module in imports(path, types=types) if (file := file_of(module)) not in (None, path)}
             for path in PACKAGE.rglob("*.py")
             if not (types and subpackage_of(path) in PURE_TYPES)
         }
+        if types:  # The kernel counts as one file, so a module that it imports must not import any part of it.
+            for path in kernel:
+                graph[path] -= kernel
+            graph |= dict.fromkeys(kernel, set().union(*(graph[path] for path in kernel)))
         while free := [path for path, below in graph.items() if not below & graph.keys()]:
             for path in free:
                 del graph[path]

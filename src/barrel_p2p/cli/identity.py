@@ -42,7 +42,9 @@ def home() -> Path:
     try:
         return data_home() / "barrel-p2p"
     except RuntimeError:
-        raise ConfigError("this user has no home directory to keep a key in: use --data-dir DIR") from None
+        raise ConfigError(
+            "this user has no home directory to keep a key in: set XDG_DATA_HOME, or use --data-dir DIR"
+        ) from None
 
 
 @contextlib.contextmanager

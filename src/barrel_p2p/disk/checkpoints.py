@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from barrel_p2p.disk.database import Database, SqlError
-from barrel_p2p.disk.threads import OrderedExecutor
+from barrel_p2p.support.executors import OrderedExecutor
 from barrel_p2p.support.threads import start_without_context
 
 log = logging.getLogger("barrel_p2p.disk")

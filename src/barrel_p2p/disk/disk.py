@@ -12,8 +12,8 @@ from barrel_p2p.disk.directory import LOCK_FILE
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.names import exists_in_any_case, name_clash, refusal, require_distinct, taken_for
 from barrel_p2p.disk.store import Store, delete_files, files_set_aside
-from barrel_p2p.disk.threads import OrderedExecutor
 from barrel_p2p.disk.worker import LocalWorker, Worker
+from barrel_p2p.support.executors import OrderedExecutor
 from barrel_p2p.support.threads import make_way
 
 

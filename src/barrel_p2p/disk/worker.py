@@ -9,8 +9,8 @@ from typing import Any, Protocol, TypeVar
 
 from barrel_p2p._native import SqlThread
 from barrel_p2p.disk.database import Database, Outcome, SqlError, Statement
-from barrel_p2p.disk.threads import OrderedExecutor
 from barrel_p2p.errors import StoreError
+from barrel_p2p.support.executors import OrderedExecutor
 from barrel_p2p.support.futures import set_exception, set_result
 from barrel_p2p.support.platform.forks import keep_from_children
 from barrel_p2p.support.platform.sockets import watcher_of

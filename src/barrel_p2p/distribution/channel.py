@@ -216,7 +216,7 @@ class Channel:
         return 0 if queued is None else self._note(sender, control, queued, message)
 
     def put_system(self, control: Control, message: Any, urgency: Urgency) -> int:
-        """The same for a message of the library. Signals of processes may pass it."""
+        """Queue a message of the library. Signals of processes may pass it."""
         if self.sent_messages != self._sent_before_signals:
             self._signals_end = self.connection.written
         if urgency is not IN_ORDER and self.passes(urgency):

@@ -21,11 +21,11 @@ from collections.abc import Callable, Iterator
 from time import thread_time
 from typing import Any, Final
 
-from barrel_p2p.disk.threads import in_thread
 from barrel_p2p.process.api import process_flag, receive, send
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.io import IO_LIB, IO_REPLY, IO_REQUEST
 from barrel_p2p.process.signals import Genuine
+from barrel_p2p.support.executors import in_thread
 from barrel_p2p.support.shown import harmless, shown
 from barrel_p2p.term import io_lib
 from barrel_p2p.term.codec import give_way

@@ -98,7 +98,7 @@ class Maps:
         return self._service.opened[atom][0]
 
     async def aopen(self, name: str, *misplaced: Never, **options: Any) -> ReplicatedMap:
-        """Do the same as ``open`` in steps, so that reading a large file doesn't block the event loop.
+        """Open a map as ``open`` does, but in steps, so that reading a large file doesn't block the event loop.
 
         ::
 

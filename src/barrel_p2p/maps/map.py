@@ -284,7 +284,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         self._remove(list(self._view.values()))
 
     async def aupdate(self, *others: Any, **more: Any) -> None:
-        """Do the same as ``update`` in steps, so that thousands of keys don't block the event loop.
+        """Set many keys in steps, so that thousands of keys don't block the event loop.
 
         Other tasks can read and write the map between two steps. Errors are those of ``update``.
         """
@@ -292,7 +292,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             self.update(step)
 
     async def aclear(self) -> None:
-        """Do the same as ``clear`` in steps. Keys that others put meanwhile stay."""
+        """Remove every key in steps. Keys that others put meanwhile stay."""
         async for step in in_slices(list(self._view.values()), STEP):
             self._remove(step)
 

@@ -244,7 +244,7 @@ class OwnedMap:
         return Applied(changes=changes, broadcast=[delta], merged=[delta])
 
     def store(self, name: Any, value: Any, wall_ms: int) -> tuple[Entry, bool]:
-        """Do the same as ``put`` for a caller that broadcasts the entry. Also return whether its value is new."""
+        """Put a value for a caller that broadcasts the entry. Return that entry, and whether its value is new."""
         entry = self.state.prepare_put((name, self._node), value, wall_ms)
         self.state.map.store(entry)
         index = term_key(name)

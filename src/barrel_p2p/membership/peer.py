@@ -162,7 +162,7 @@ class PeerChanged(Struct, frozen=True):
 
     @property
     def run(self) -> NodeAlive | NodeDead | NodeRestarted | None:
-        """The same as ``lease``, but also if a new run has taken the lease over."""
+        """The beginning or the end of the lease, or its passing to a new run."""
         return self.lease or (NodeRestarted(self.node) if self.has_arrived else None)
 
 

@@ -25,7 +25,7 @@ from time import perf_counter
 from typing import Any, Final, Protocol
 
 from barrel_p2p._native import Backlog
-from barrel_p2p.disk.threads import executor_for_large_results
+from barrel_p2p.support.executors import executor_for_large_results
 from barrel_p2p.support.threads import make_way
 from barrel_p2p.term import validators
 

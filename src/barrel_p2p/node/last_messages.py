@@ -1,4 +1,7 @@
-"""Closing a connection drops what is under way. So a stop first pings the living peers that may lack something."""
+"""Flushes the last messages of a stopping node.
+
+Closing a connection drops what is under way. So a stop first pings the living peers that may lack something.
+"""
 
 from __future__ import annotations
 
@@ -53,10 +56,10 @@ class _Untaken:
         self._channel: Channel | None = None
         self._end = 0
         self.bytes = 0
-        self.has_shrunk()
+        self.update()
 
-    def has_shrunk(self) -> bool:
-        """Count again. A connection that has just been made counts as progress."""
+    def update(self) -> bool:
+        """Count again, and return whether there is progress. A connection that has just been made counts as such."""
         channel = self._kernel.channel(self._peer)
         if channel is None:
             self.bytes = 0
@@ -82,7 +85,7 @@ async def _flush_to(kernel: Kernel, peer: Atom, limit_s: float) -> None:
     try:
         while not ping.done() and (now := kernel.now()) < give_up_at:
             await asyncio.wait([ping], timeout=min(SAMPLE_S, give_up_at - now))
-            if untaken.has_shrunk():
+            if untaken.update():
                 give_up_at = now + FLUSH_S
     finally:
         report.cancel()

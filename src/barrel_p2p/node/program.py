@@ -82,7 +82,7 @@ def run(main: Main[Result], name: str, **options: Unpack[NodeOptions]) -> Result
 
 
 def run_node(node: Node, main: Main[Result] | None, *, up: Callable[[], object] = lambda: None) -> Result | None:
-    """Do the same with a node that exists. Without ``main``, only a signal ends it.
+    """Run ``main`` on a node that exists, as ``run`` does. Without ``main``, only a signal ends it.
 
     Args:
         up: Called when the node runs, before ``main``.

@@ -84,7 +84,7 @@ class Resolver(ABC):
         raise NotImplementedError
 
     def send_for_thread(self, name: Any, original: Any, fixed: Any) -> None:
-        """The same for a thread. ``fixed`` is a copy of its message, for a receiver that may not share the original."""
+        """Send a thread's message. ``fixed`` is a copy of it, for a receiver that may not share the original."""
         self.send_name(name, None, fixed)
 
 

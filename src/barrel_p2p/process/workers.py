@@ -22,9 +22,9 @@ from multiprocessing.connection import Connection, wait
 from multiprocessing.util import Finalize, register_after_fork
 from typing import Any
 
-from barrel_p2p.disk.threads import executor_for_large_results
 from barrel_p2p.errors import WorkerDied
 from barrel_p2p.process.guard import GUARD
+from barrel_p2p.support.executors import executor_for_large_results
 from barrel_p2p.support.platform import stop_signals
 from barrel_p2p.support.platform.machine import cores
 

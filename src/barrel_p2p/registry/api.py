@@ -170,7 +170,7 @@ class Registry:
         return Service(name, service.pid, service.node, meta)
 
     async def _locate(self, name: Any, retries: int) -> Service | None:
-        """Do the same as ``whereis``, but without the metadata of a service that only other nodes know."""
+        """Find one instance. A service that only other nodes know comes without its metadata."""
         for attempt in range(retries + 1):
             if attempt and await self._stops_within(RETRY.nth(attempt - 1) * self._context.rng.uniform(1.0, 1.5)):
                 break
@@ -190,7 +190,7 @@ class Registry:
         return await wait_until(stopped.is_set, stopped, seconds)
 
     def _copy_of(self, service: Service) -> Service | None:
-        """The same instance in the registry of this node."""
+        """This instance as the registry of this node has it, if it does."""
         return next((s for s in self.lookup(service.name) if (s.node, s.pid) == (service.node, service.pid)), None)
 
     def list(self) -> list[Any]:

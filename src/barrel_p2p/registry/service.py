@@ -233,7 +233,7 @@ class RegistryService(PeerListener, NodeService):
         return self._find(name) if found is None else found.copy()
 
     def copies(self, name: Any) -> Services:
-        """Do the same as ``lookup`` for the program, which may change names and metadata."""
+        """The services of a name as copies, because the program may change their names and metadata."""
         copies = []
         for found in self.found.get(name_key(name)) or self._find(name):
             if found.meta or type(found.name) not in _IMMUTABLE:
@@ -305,7 +305,7 @@ class RegistryService(PeerListener, NodeService):
         self._watchers.append(watcher)
 
     def watch_internal(self, watcher: Watcher) -> None:
-        """The same for the library's own services. The services of the program then cost the watcher nothing."""
+        """Call ``watcher`` only for the library's own services, so that those of the program cost it nothing."""
         self._internal_watchers.append(watcher)
 
     def _changed(self, changes: Sequence[ServiceChange]) -> None:
@@ -448,5 +448,5 @@ def _order(name: Any) -> tuple[int, Any]:
 
 
 def name_key(name: Any) -> Any:
-    """The same as ``term_key``, but faster for a ``str``."""
+    """The ``term_key`` of a name, with a shortcut for a ``str``."""
     return name.encode() if name.__class__ is str else term_key(name)

@@ -158,9 +158,6 @@ class RegistryState:
         """The services of a name, ours first, the others by the names of their nodes."""
         return [_service(entry) for entry in self.entries.shown(name)]
 
-    def lookup_local(self, name: Any) -> Service | None:
-        return self.lookup_on(self._node, name)
-
     def lookup_on(self, node: Atom, name: Any) -> Service | None:
         """The service of one node, even if that node is dead."""
         entry = self.entries.of_node(node).get(term_key(name))
@@ -185,7 +182,7 @@ class RegistryState:
         return _told(self.entries.apply(operation, wall_ms))
 
     def store(self, operation: Register, wall_ms: int) -> Entry:
-        """Do the same as ``write`` for a caller that announces the new service itself."""
+        """Register a service for a caller that announces it itself."""
         entry, _ = self._register(self.entries.store, operation, wall_ms)
         return entry
 
@@ -289,7 +286,7 @@ def _reason_of(delta: Any) -> tuple[Any] | None:
 
 
 def service_slices(delta: Any) -> Iterator[Any] | None:
-    """Do the same as ``delta_slices``. The reason why services ended is in each part."""
+    """Cut a delta of the registry into smaller ones. Each has the reason why services ended."""
     reason = _reason_of(delta)
     parts = delta_slices(delta)
     if parts is None or reason is None:

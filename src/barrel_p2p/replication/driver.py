@@ -142,7 +142,7 @@ class ReplicaDriver(PeerDriver):
 
             monitor = runtime.watch((self._name, channel.name), ended)
             try:
-                self.tell(events.CopyAsked(channel.name))
+                self.tell(events.ErlangSyncAsked(channel.name))
                 self._send(channel.name, (GEN_CALL, (reply_to, tag), Atom("ping")))
                 return await ticket
             finally:
@@ -259,7 +259,7 @@ class ReplicaDriver(PeerDriver):
             self._batches.flush(peer)
 
     async def send_in_steps(self, peers: Sequence[Atom], deltas: Iterable[Any]) -> None:
-        """Do the same as ``send``, and let the event loop turn after each delta."""
+        """Send parts of the state to some connected nodes, and let the event loop turn after each delta."""
         async for step in in_slices(deltas, 1):
             self.send(peers, step)
 

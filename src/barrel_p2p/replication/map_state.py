@@ -215,7 +215,7 @@ class MapState:
         return tombstone(operation.key, self.stamp_over(self.map.stamp_of(operation.key), wall_ms))
 
     def prepare_put(self, key: Any, value: Any, wall_ms: int) -> Entry:
-        """The same for a ``Put``."""
+        """Make the entry that sets a key. Raises the exceptions of ``write``."""
         size, encoded = ENTRIES.measure(key, value, self._small_bytes)
         if not size:
             self._check_key(key)

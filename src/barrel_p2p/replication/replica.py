@@ -81,12 +81,12 @@ from barrel_p2p.replication.replica_events import (
     Closing,
     CompareAsked,
     CopiesMerged,
-    CopyAsked,
     DeliveryAsked,
     DeltaLearned,
     Dial,
     DirectReceived,
     Drained,
+    ErlangSyncAsked,
     Event,
     HandOverBegan,
     HolderChanged,
@@ -441,7 +441,7 @@ class Replica(TableMachine[Event, Action]):
     def _on_pull_asked(self, event: PullAsked) -> None:
         self._pulls.add(event.peer, event.ticket, self._now, event.node, event.buckets)
 
-    def _on_copy_asked(self, event: CopyAsked) -> None:
+    def _on_erlang_sync_asked(self, event: ErlangSyncAsked) -> None:
         self._request_sync(event.peer)
 
     def _on_push_asked(self, event: PushAsked) -> None:

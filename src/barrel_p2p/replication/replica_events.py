@@ -91,7 +91,7 @@ class PullAsked(Struct, frozen=True):
     buckets: Sequence[int] = ()
 
 
-class CopyAsked(Struct, frozen=True):
+class ErlangSyncAsked(Struct, frozen=True):
     """An Erlang node, which answers no pulls, is to send its whole copy."""
 
     peer: Atom
@@ -166,7 +166,7 @@ class Closing(Struct, frozen=True):
 
 
 Event = (
-    Started | WriteAsked | BroadcastReceived | DirectReceived | PeerUp | PeerDown | Drained | PullAsked | CopyAsked
+    Started | WriteAsked | BroadcastReceived | DirectReceived | PeerUp | PeerDown | Drained | PullAsked | ErlangSyncAsked
     | CaughtUp | PartnersChanged | SendAsked | DeliveryAsked | PushAsked | Closing | TimerFired
     | PeerSilent | CompareAsked | DeltaLearned | CopiesMerged | HolderChanged | HandOverBegan | WriterReturned
 )  # fmt: skip

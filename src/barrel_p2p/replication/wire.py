@@ -107,7 +107,7 @@ def read_entries(term: Any, rules: Rules, wall_ms: int) -> Read:
 
 
 def _refusal(entry: Entry, rules: Rules, future: int) -> str | None:
-    is_large = not entry.size
+    is_large = not entry.size  # The reader measures only small entries, which are far from all limits.
     if is_large and entry.live and not fits(entry.value, rules.max_value_bytes):
         return "value_too_large"
     if entry.stamp >= future:

@@ -43,7 +43,7 @@ def due_of(data: bytes | None) -> int | None:
 
 
 async def scan(store: Store, kind: str, parts: bytes, until_ms: int, found: Found) -> None:
-    """Do the same as ``DueIndex.find`` in any store."""
+    """Find the due records in a store that has no ``DueIndex``, by reading them all."""
     async with aclosing(listing.items(store, kind, lambda key: key[0] in parts)) as items:
         async for key, data in items:
             due_ms = due_of(data)

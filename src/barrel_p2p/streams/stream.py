@@ -11,7 +11,6 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Final
 
-from barrel_p2p.disk.threads import in_thread
 from barrel_p2p.errors import StreamClosed
 from barrel_p2p.net.quic_stream import READ_SIZE, Buffer, ByteStream
 from barrel_p2p.process.process import Process
@@ -19,6 +18,7 @@ from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.streams.writers import Writers
+from barrel_p2p.support.executors import in_thread
 from barrel_p2p.term.types import Atom, Pid
 
 #: A file is read in pieces of this size. The next piece is read while the last one is sent. 4 MiB was no faster.

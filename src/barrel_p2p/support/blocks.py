@@ -73,7 +73,7 @@ class Manager(Generic[Value]):
 
 
 class AsyncManager(Generic[Value]):
-    """The same for ``async with``."""
+    """Runs an async generator around the block of ``async with``."""
 
     def __init__(self, start: Callable[[], AsyncIterator[Value]]) -> None:
         self._start = start

@@ -76,7 +76,7 @@ def request_text(request: object) -> str:
 
 
 def message_text(message: object) -> str:
-    """The same for any message. The message of a link or a monitor also says who has ended, and why."""
+    """Name a message without its values. That of a link or a monitor also says who has ended, and why."""
     match message:
         case tuple((str("EXIT" | "DOWN") as signal, *_, process, reason)):
             return f"{signal} of {_shown(process, MAX_NAME)}: {reason_text(reason)}"

@@ -21,7 +21,7 @@ def outside_of_traces() -> Iterator[None]:
 
 
 def leave_trace() -> None:
-    """The same for the rest of the current task."""
+    """Drop the current span and baggage of OpenTelemetry for the rest of the current task."""
     api = sys.modules.get("opentelemetry.context")
     if api is not None and api.get_current():
         api.attach(api.Context())

@@ -6,4 +6,5 @@ The extension encodes what Erlang has too, such as the classes in types and maps
     arrive:   codec > plans or values > versions, if the class has changed > annotations (the declared types)
     store:    stored > as above, with notes for a later version of the program
     compare:  keys > codec
+    measure:  size > codec, with measuring (runs no ``dump`` of the program)
 """

@@ -122,7 +122,7 @@ def decode(codec: Codec, /, data: Data) -> Any:
 
 
 def write(codec: Codec, term: Any, inherited: Mapping[Any, Any]) -> bytes:
-    """Do the same as ``encode``, and give the term further unknown fields if it is an object."""
+    """Encode a term for a store, and give it further unknown fields if it is an object."""
     token = writing.set(state := Writing(term, inherited))
     try:
         data = codec.encode(term)
@@ -135,7 +135,7 @@ def write(codec: Codec, term: Any, inherited: Mapping[Any, Any]) -> bytes:
 
 
 def read(codec: Codec, data: Data, renamed: Renamed, convert: Callable[[Any], Any] | None = None) -> Any:
-    """Do the same as ``decode``, for a reader that may take dicts, and that has the converter of an annotation."""
+    """Decode a stored term for a reader that may take dicts, and that has the converter of an annotation."""
     state = Reading(is_scan=True)
     term, end = _within(state, codec.decode_prefix, data)
     if state.postponed:

@@ -101,7 +101,7 @@ class VersionedSet(set[Any]):
 
 
 class VersionedFrozenset(frozenset[Any]):
-    """The same as a key or an item."""
+    """A ``VersionedSet`` that is a key or an item, and so must be hashable."""
 
     __slots__ = ()
     shown_as = frozenset

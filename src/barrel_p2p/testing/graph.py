@@ -39,7 +39,7 @@ def links(live: Sequence[Member]) -> list[list[int]]:
 
 
 def undirected(out: Sequence[list[int]]) -> list[set[int]]:
-    """The same, with each link in both directions."""
+    """For each node, the places of its neighbours, with each link in both directions."""
     both = [set(peers) for peers in out]
     for at, peers in enumerate(out):
         for peer in peers:

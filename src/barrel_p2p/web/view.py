@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
 from html import escape
 from typing import Any, Final
 
@@ -50,9 +51,9 @@ def view(look: Look, target: Atom, selected: str | None) -> dict[str, Any]:
         "kinds": list(_kinds(look)),
         "busiest": health.busiest(now),
         "tiles": list(_tiles(look, looks)),
-        "nodes": sorted(tables.nodes(now, before), key=lambda row: (states[Atom(row[0])] != "late", row[0])),
+        "nodes": sorted(tables.nodes(now, before), key=partial(_late_first, states)),
         "states": states,
-        "processes": [row for row in tables.processes(looks, "mailbox", ours=False)[:MAX_PROCESSES] if row[2] != "0"],
+        "processes": list(_backlogs(looks)),
         "node_of": lambda pid: pid[1:].rsplit(".", 2)[0],  # <node.id.serial>
         "services": services.rows(now, before),
         "more_services": look.directory["service_count"] - len(look.directory["services"]),
@@ -65,6 +66,19 @@ def view(look: Look, target: Atom, selected: str | None) -> dict[str, Any]:
         "detail": None if name is None else _detail(look, name),
         "figure": [*_links(look), _nodes(look, name)],
     }
+
+
+def _late_first(states: Mapping[Atom, str], row: tables.Row) -> tuple[bool, str]:
+    name, *_ = row
+    return states[Atom(name)] != "late", name
+
+
+def _backlogs(looks: Iterable[tuple[Snapshot, Snapshot]]) -> Iterator[tables.Row]:
+    """The program's processes with the longest mailboxes."""
+    for row in tables.processes(looks, "mailbox", ours=False)[:MAX_PROCESSES]:
+        _pid, _name, mailbox, *_ = row
+        if mailbox != "0":
+            yield row
 
 
 def _shortener(look: Look) -> Callable[[str], str]:

@@ -135,7 +135,7 @@ async def test_a_new_worker_needs_only_one_of_the_ready_workers(worker):
     async with worker() as first, AsyncExitStack() as stack:
         stack.callback(silent.release)
         name, _ = await silent.take()
-        silent._say(slots.READY)
+        silent._write_state(slots.READY)
         hole = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
         hole.bind(("127.0.0.1", 0))
         new = await started(stack, worker(peers={name: hole.getsockname()}, setup_timeout_ms=60_000))

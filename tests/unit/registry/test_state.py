@@ -74,7 +74,7 @@ def test_a_service_is_found_here_and_elsewhere_ours_first() -> None:
     assert here.merge(registered(A), NOW).changes == [ServiceRegistered(DB, A)]
     assert [(found.node, found.pid) for found in here.lookup(DB)] == [(B, pid(B)), (A, pid(A)), (C, pid(C))]
     assert here.lookup(DB)[0].meta == {"shard": 1}
-    assert here.lookup_local(DB) == here.lookup(DB)[0] and here.entries.names() == [DB] and len(here.entries) == 3
+    assert here.lookup_on(B, DB) == here.lookup(DB)[0] and here.entries.names() == [DB] and len(here.entries) == 3
     assert here.lookup(b"db") == [] and here.lookup("db") == []
 
 

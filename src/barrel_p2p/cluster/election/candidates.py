@@ -346,7 +346,7 @@ def _is_candidacy(value: Any, name: Any, node: Atom) -> bool:
 
 
 def candidate_slices(delta: Any) -> Iterator[Any] | None:
-    """Do the same as ``delta_slices`` for candidacies, or for the copy of a node."""
+    """Cut a delta of candidacies, or the copy of a node, into smaller ones. None: it is short."""
     if delta.__class__ is not tuple or len(delta) != 2:
         return _best_first(delta)
     slices = [_best_first(delta[0]), delta_slices(delta[1])]

@@ -148,7 +148,7 @@ class Connections(Driver):
         return pending
 
     def existing(self, name: Atom) -> Channel | Pending | None:
-        """Do the same as ``to``, but make no channel."""
+        """The way to a node if there is one. Unlike ``to``, this makes no channel."""
         return self.to(name) if name in self._retired else self._channels.get(name)
 
     def refused_by(self, name: Atom) -> bool:

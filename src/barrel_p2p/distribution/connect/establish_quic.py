@@ -17,7 +17,6 @@ from barrel_p2p.auth.exchange import AuthConfig, Authenticated
 from barrel_p2p.auth.fingerprint import fingerprint
 from barrel_p2p.auth.keys import TrustStore
 from barrel_p2p.auth.roles import AuthAcceptor, AuthDialer
-from barrel_p2p.disk.threads import in_thread
 from barrel_p2p.distribution.connect.establish import (
     CONTROL_STREAM,
     Accepting,
@@ -33,6 +32,7 @@ from barrel_p2p.errors import AuthError, BarrelError, NotConnected
 from barrel_p2p.net.byte_machine import Failed
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.support.clock import wall_ms
+from barrel_p2p.support.executors import in_thread
 from barrel_p2p.term.node_name import fingerprint_in
 from barrel_p2p.term.types import Atom
 

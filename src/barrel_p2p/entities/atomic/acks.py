@@ -28,7 +28,7 @@ from barrel_p2p.term.types import Atom, Pid
 TIMEOUT_S: Final = 15.0  # How long a host may take to confirm. It may have to wait for its store.
 MAX_TICKETS: Final = 256  # The most tickets in one ``Ack``. That is a quarter of the replies that a key pins.
 MAX_REPLY_BYTES: Final = 128 << 10  # Tickets are sent at once if their replies take a quarter of the key's budget.
-MAX_WAITING_KEYS: Final = 1024  # The same holds for the tickets of this many keys, which bounds the work of a turn.
+MAX_WAITING_KEYS: Final = 1024  # The tickets of this many keys are sent at once, which bounds the work of a turn.
 TICKET_BYTES: Final = 32  # An upper bound for a ticket in a message.
 
 

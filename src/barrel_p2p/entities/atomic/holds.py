@@ -36,7 +36,7 @@ from barrel_p2p.support.tasks import Tasks, cancel_and_wait
 log = logging.getLogger("barrel_p2p.entities")
 
 BATCH_S: Final = 1.0  # Runs that end within this time share their messages and writes.
-URGENT_S: Final = 0.05  # The same if a run has large replies, or an entity lists many runs.
+URGENT_S: Final = 0.05  # The shorter time if a run has large replies, or an entity lists many runs.
 LARGE_BYTES: Final = 512  # Smaller replies of a thousand runs per second fit into the budget of a key.
 MANY_RUNS: Final = 32  # Each write of an entity repeats its lists, which then take about 3 KB.
 DUE_MS: Final = 5000  # A list is due after this time. Most are gone by then, and cost no read.

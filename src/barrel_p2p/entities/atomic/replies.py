@@ -32,7 +32,7 @@ SKEW_MS: Final = 3_600_000
 EXTERNAL_MS: Final = 86_400_000  # How long an external id is remembered: one day.
 MAX_EXTERNAL: Final = 256  # The number of recent external ids that a key remembers.
 MAX_PINNED: Final = 1024  # The most replies that a key keeps for retries. Further calls wait.
-MAX_HELD: Final = 4096  # The same for the calls of entities. Small replies then take a sixth of the largest record.
+MAX_HELD: Final = 4096  # The most replies held for entities. Small ones then take a sixth of the largest record.
 MAX_BYTES: Final = 512 << 10  # The limit for the values in each of these three groups.
 GUARD_BYTES: Final = 4  # A guard is stored among the tickets, as its number of seconds.
 MAX_CALLERS: Final = 8  # With more tickets than this, a reply stays pinned until the timeouts of its callers.
@@ -71,7 +71,7 @@ class Replies:
         self.stored = stored
         self.has_aged = False
         self._all: dict[bytes, Reply] = {}
-        self._entries: dict[bytes, bytes] = {}  # The same replies, encoded.
+        self._entries: dict[bytes, bytes] = {}  # The encoded form of each reply.
         self._deadlines: dict[bytes, float] = {}  # of pinned and held replies
         self._aging_ms: dict[bytes, int] = {}  # of held replies
         self._ids: dict[bytes, bytes] = {}  # by ticket

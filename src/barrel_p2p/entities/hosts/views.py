@@ -94,7 +94,7 @@ class _Peer(Struct):
     seen: int = 0  # The peer has seen our view with this number.
     leaves: bool = False
     told: dict[Hashable, Any] = field(default_factory=dict)  # It still runs these keys, and we own them in its view.
-    held: dict[Hashable, Any] = field(default_factory=dict)  # The same holds for these keys in our view.
+    held: dict[Hashable, Any] = field(default_factory=dict)  # It still runs these keys, and we own them in our view.
     is_releasing: bool = False  # It has released a key since the last retry.
     kept_until: float = -inf  # we keep it without a lease: we have promised that, or it still answers
     asked_at: float | None = None  # The time of our last question, if that is unanswered.

@@ -61,7 +61,7 @@ class Backlog:
         self._scanned_at = now
         self._arrivals = 0  # The number of messages that had arrived by the last scan.
         self._updated_at = now
-        self._updated_arrivals = 0  # The same number at the last update.
+        self._updated_arrivals = 0  # The number of messages that had arrived by the last update.
         self._estimator = Estimator(now)
         self._is_serving = False
         self._method = ANY_METHOD  # of the call that has begun last

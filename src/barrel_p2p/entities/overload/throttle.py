@@ -27,7 +27,7 @@ from barrel_p2p.entities.overload.estimator import ANY_METHOD, Estimator
 from barrel_p2p.support.tables import add_count
 
 KEY_LIMIT: Final = 32  # The first limit of the throttle of a key.
-HOST_LIMIT: Final = 256  # The same for a host. It fills the batches of a store.
+HOST_LIMIT: Final = 256  # The first limit of the throttle of a host. It fills the batches of a store.
 QUEUE_FRACTION: Final = 0.1  # of a timeout. The most work that the queue of an overloaded throttle holds.
 QUICK_FRACTION: Final = 0.02  # of a timeout. An answer within this time raises the limit.
 JITTER: Final = 1.1  # So does an answer within this multiple of the quickest one.

@@ -101,7 +101,7 @@ class JoiningService(Driver, PeerListener, NodeService):
             await wait_until(lambda: self.ready, self._progress, self._settles_at - self._kernel.now())
 
     async def met_cluster(self) -> None:
-        """Do the same as ``settled``, but wait for no further contact once this node knows a member."""
+        """Wait while this node starts, but for no further contact once it knows a member."""
         table = self._membership.table
         timeout = self._settles_at - self._kernel.now()
         await wait_until(lambda: self.ready or table.has_other_members, self._progress, timeout)

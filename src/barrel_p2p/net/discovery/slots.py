@@ -119,7 +119,7 @@ class Slot:
         return name, replace(options, contact_nodes=contacts, data_dir=data_dir, listen_port=self.port_of(name))
 
     def _try_to_take(self, waited_s: float) -> bool:
-        with self._alone():
+        with self._directory_lock():
             held = self._held_by_others()
             free = [number for number in self._preferred() if number not in held]
             patience_s = ADAPTER_WAIT_S if self.is_adapter and free else TAKE_S
@@ -131,7 +131,7 @@ class Slot:
             self._handle = filesystem.open_private(self._locks / str(free[0]))
             keep_from_children(self)
             filesystem.lock(self._handle)
-            self._say(STARTING)
+            self._write_state(STARTING)
             self._write_order()
             return True
 
@@ -143,12 +143,12 @@ class Slot:
 
     def workers_for(self, hosts: Collection[str]) -> int:
         """How many workers have to start, so that these hosts run. 0 if no free slot has the states of one."""
-        with contextlib.suppress(ConfigError), self._alone():
+        with contextlib.suppress(ConfigError), self._directory_lock():
             held, slots = {self._number, *self._held_by_others()}, filter(self._has_states, self._preferred())
             return max((i for i, n in enumerate(slots, 1) if n not in held and self._name(n) in hosts), default=0)
         return 0
 
-    def await_readiness(self, is_ready: Callable[[], bool]) -> None:
+    def announce_when_ready(self, is_ready: Callable[[], bool]) -> None:
         """Tell the other workers when this one is ready. The first look leaves the program time to register kinds."""
 
         loop = asyncio.get_running_loop()
@@ -156,11 +156,11 @@ class Slot:
         def look() -> None:
             if is_ready():
                 self._earlier = []
-                self._say(READY)
+                self._write_state(READY)
             else:
                 self._timer = loop.call_later(POLL_INTERVAL_S, look)
 
-        self._say(JOINING)
+        self._write_state(JOINING)
         self._timer = loop.call_later(POLL_INTERVAL_S, look)
 
     async def await_successors(self, is_ready: Callable[[], bool]) -> None:
@@ -171,7 +171,7 @@ class Slot:
         self._stop_timer()
         await wait_until(is_ready, POLL_INTERVAL_S, JOIN_S)
         with contextlib.suppress(OSError):  # the node must stop in order all the same
-            self._say(STOPPING)
+            self._write_state(STOPPING)
         if not await wait_until(lambda: not self.starting(), POLL_INTERVAL_S, SUCCESSORS_S):
             log.warning("%s stops, although the new worker %s isn't ready", self._name(self._number), self.starting())
 
@@ -185,10 +185,10 @@ class Slot:
         """
 
         def take_turn() -> bool:
-            with contextlib.suppress(ConfigError), self._alone():  # ``release`` logs such an error
+            with contextlib.suppress(ConfigError), self._directory_lock():  # ``release`` logs such an error
                 if HANDING_OVER in self._held_by_others().values():
                     return False
-                self._say(HANDING_OVER)
+                self._write_state(HANDING_OVER)
             return True
 
         await wait_until(take_turn, POLL_INTERVAL_S)
@@ -198,7 +198,7 @@ class Slot:
         self._stop_timer()
         if self._handle is not None:
             try:
-                with self._alone():
+                with self._directory_lock():
                     self._write_order()
             except ConfigError as error:
                 log.warning("%s", error)
@@ -220,7 +220,7 @@ class Slot:
     def others(self, *states: bytes) -> list[Atom]:
         """The other workers that are in one of these states. Empty if they can't be read."""
         try:
-            with self._alone():
+            with self._directory_lock():
                 return [self._name(number) for number, state in self._held_by_others().items() if state in states]
         except ConfigError as error:
             log.warning("%s", error)
@@ -247,7 +247,7 @@ class Slot:
         return os.path.isdir(self._data_dir(number) / "entities")
 
     @contextlib.contextmanager
-    def _alone(self) -> Iterator[None]:
+    def _directory_lock(self) -> Iterator[None]:
         """A look at a lock takes it for a moment, so the workers look in turns."""
         try:
             with alone_in(self._locks):
@@ -268,7 +268,7 @@ class Slot:
                     filesystem.close_locked(handle)
         return held
 
-    def _say(self, state: bytes) -> None:
+    def _write_state(self, state: bytes) -> None:
         if self._handle is not None:
             os.lseek(self._handle, 0, os.SEEK_SET)
             os.write(self._handle, state)

@@ -93,7 +93,7 @@ class PlumtreeConfig:
     least_graft_ms: int = 25
     """The minimum of that time. A node that stalls more briefly requests nothing that is on its way."""
     first_graft_ms: int = 250
-    """The same until something was measured: some round trips round the world."""
+    """That time until something was measured: some round trips round the world."""
     graft_retry_ms: int = 500
     """From a request to the next one, some round trips. Doubled after each round of all announcers."""
     max_grafts: int = 8
@@ -203,7 +203,7 @@ class Plumtree(TableMachine[Event, Action]):
 
     @property
     def missing_from_neighbours(self) -> int:
-        """The same without those whose announcers have all left. Nothing is wrong if these never arrive."""
+        """How many missing broadcasts a present neighbour has announced. The others may never arrive."""
         neighbours = {*self._eager, *self._lazy}
         return sum(not neighbours.isdisjoint(entry.announcers) for entry in list(self._missing.values()))
 

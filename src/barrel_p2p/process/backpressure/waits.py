@@ -65,18 +65,19 @@ class OutgoingCall(Struct, eq=False):
 
 
 def counts_towards_timeout(call: OutgoingCall, wait: Wait, gate: Gate) -> bool:
-    """Whether the timeout of a call runs during a wait at this gate. It pauses only behind the caller's own data."""
+    """Whether the timeout of a call runs during a wait at this gate. It pauses only if the caller has filled it."""
     caller = caller_in(call.runtime)
     if caller is None:
-        return True
+        return True  # Code outside of processes shares one sender, so the data in front isn't its own.
     if wait in (Wait.OWN_REQUESTS, Wait.OTHER_MAILBOX):
-        return False
+        return False  # The caller's own earlier messages explain the delay.
     if call.callee in ("pool", "entity") and not _is_own_task(caller):
         return True  # Such tasks pile up, as with one for each web request.
     if wait is Wait.SUSPENSION:
-        return False
+        return False  # As in Erlang, a process that has filled a connection is suspended before its call begins.
     if call.callee in ("pool", "rpc"):
-        return True
+        return True  # Earlier pool calls and rpcs cause no pause.
+    # The call waits for its turn. That is the caller's own doing, unless others have congested the connection.
     return gate.queue is not None and gate.queue.is_congested_by_others(caller)
 
 

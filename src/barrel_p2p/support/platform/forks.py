@@ -38,8 +38,10 @@ def keep_from_children(owner: Owner) -> None:
 
 
 def keep_loop_from_children(loop: asyncio.AbstractEventLoop) -> None:
-    """The same for an event loop. Parent and child share what it waits for: a child that closes its loop makes the
-    parent's deaf."""
+    """Take an event loop away from children that are forked from now on.
+
+    Parent and child share what it waits for. So a child that closed its loop would make the parent's deaf.
+    """
     _loops.add(loop)
 
 
