@@ -18,8 +18,6 @@ import yaml
 Navigation: TypeAlias = list["str | dict[str, str | Navigation]"]
 
 ROOT = Path(__file__).parents[1]
-#: In llms.txt, an assistant with little room skips the section "Optional".
-SECTION_TITLES = {"Internals": "Optional"}
 HOME = re.compile(r'<link rel="canonical" href="(.*?)">')
 LINK = re.compile(r"\[(.*?)\]\(.*?\)")
 FIRST_SENTENCE = re.compile(r"^[A-Za-z`*\[].*?(?:[.?](?=\s)|:$)", re.MULTILINE)
@@ -94,7 +92,7 @@ def write_index(site: Path, config: dict[str, Any]) -> None:
     lines = [f"# {config['site_name']}", "", f"> {config['site_description']}"]
     for tab in config["nav"]:
         (title,) = tab
-        lines += ["", f"## {SECTION_TITLES.get(title, title)}", ""]
+        lines += ["", f"## {title}", ""]
         for page in pages([tab]):
             text = finish_page(site, page, site_url=home[1])
             lines.append(list_item(page, text))

@@ -316,5 +316,5 @@ async def test_the_tour_of_the_readme(capsys: pytest.CaptureFixture[str]) -> Non
         async with alice.process():
             await run(block("../README.md", "register_acceptor"), alice=alice, bob=bob)
     printed = capsys.readouterr().out
-    assert printed.startswith(f"hi\n3.0\nagain\n{alice.name} joined\n{alice.name}\nv2\nnews\nb'hello'\n")
+    assert printed.startswith(f"hi\n3.0\nagain\nlocked\n{alice.name} joined\n{alice.name}\nv2\nnews\nb'hello'\n")
     assert "barrel_p2p_" in printed

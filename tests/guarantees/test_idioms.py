@@ -153,7 +153,8 @@ def with_stages(place):
     return pytest.param(place, marks=[] if is_lengthy else [pytest.mark.newest_python])
 
 
-@promise("processes", "context-variables", "logs", "memory", "system-exit")
+@promise("processes", "context-variables", "fresh-variables", "logs", "logged-data")
+@promise("processes", "memory", "system-exit", "task-exit")
 @pytest.mark.parametrize("place", [with_stages(place) for place in PLACES])
 def test_each_idiom_holds(place, monkeypatch):
     monkeypatch.setattr(logging.getLogger("barrel_p2p"), "propagate", False)

@@ -51,7 +51,7 @@ def test_the_index_follows_the_navigation(built: Path) -> None:
         "- [my_shop](index.md): Learn to pay here.\n- [Pay](how-to/pay/index.md): See carts and banks",
         "## API",
         "- [Cart](api/cart/index.md): Holds goods.",
-        "## Optional",
+        "## Internals",
         "- [Design](internals/design/index.md)\n",
     ]
 

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from barrel_p2p.disk.threads import OrderedExecutor, _threads_of
+from barrel_p2p.support.executors import OrderedExecutor, _threads_of
 
 
 def test_work_runs_in_order_past_errors_and_cancellations_and_shutdown_waits_for_it():
@@ -59,7 +59,7 @@ def test_the_caller_does_the_work_if_no_thread_can_start(monkeypatch):
 
 FORK = """
 import os, signal, threading
-from barrel_p2p.disk.threads import OrderedExecutor
+from barrel_p2p.support.executors import OrderedExecutor
 
 gate = threading.Event()
 with OrderedExecutor("test") as executor:

@@ -42,9 +42,8 @@ def home() -> Path:
     try:
         return data_home() / "barrel-p2p"
     except RuntimeError:
-        raise ConfigError(
-            "this user has no home directory to keep a key in: set XDG_DATA_HOME, or use --data-dir DIR"
-        ) from None
+        advice = "set XDG_DATA_HOME, or use --data-dir DIR"
+        raise ConfigError(f"this user has no home directory to keep a key in: {advice}") from None
 
 
 @contextlib.contextmanager

@@ -10,8 +10,8 @@ The modules that each operation passes:
 
 ``Remote`` in signals is what the network must implement.
 
-``Process``, ``Runtime``, ``Signals`` and ``Gate`` know each other. So these modules, the *kernel*, may name each other's
-types in a circle. No import runs in a circle, and all other modules stay out of it::
+``Process``, ``Runtime``, ``Signals`` and ``Gate`` know each other. So these modules, the *kernel*, may name each
+other's types in a circle. No import runs in a circle, and all other modules stay out of it::
 
     bounded  call  current  lineage  middleware  names  process  readers  runtime  shutdown  signals  steps  task
     threads  timers  traced  backpressure/gates  backpressure/queues  backpressure/stalls  backpressure/waits

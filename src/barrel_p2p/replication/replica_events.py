@@ -166,8 +166,8 @@ class Closing(Struct, frozen=True):
 
 
 Event = (
-    Started | WriteAsked | BroadcastReceived | DirectReceived | PeerUp | PeerDown | Drained | PullAsked | ErlangSyncAsked
-    | CaughtUp | PartnersChanged | SendAsked | DeliveryAsked | PushAsked | Closing | TimerFired
+    Started | WriteAsked | BroadcastReceived | DirectReceived | PeerUp | PeerDown | Drained | PullAsked
+    | ErlangSyncAsked | CaughtUp | PartnersChanged | SendAsked | DeliveryAsked | PushAsked | Closing | TimerFired
     | PeerSilent | CompareAsked | DeltaLearned | CopiesMerged | HolderChanged | HandOverBegan | WriterReturned
 )  # fmt: skip
 

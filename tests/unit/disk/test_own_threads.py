@@ -7,9 +7,9 @@ from contextlib import closing, contextmanager
 
 from barrel_p2p.disk.disk import LocalDisk
 from barrel_p2p.disk.formats import Format
-from barrel_p2p.disk.threads import in_thread
 from barrel_p2p.net.discovery.dns import HostResolver
 from barrel_p2p.storage.postgres.resolving import ResolvingLoop
+from barrel_p2p.support.executors import in_thread
 from harness.waiting import until
 
 
