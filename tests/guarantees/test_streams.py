@@ -68,6 +68,7 @@ async def a_complete_upload_ends_normally(node, server):
 async def an_incomplete_upload_raises(node, server):
     with pytest.raises(StreamStopped) as stopped:
         async with await node.streams.open("store", server.name) as stream:
+            await asyncio.sleep(0)  # The first await of a turn doesn't give way, so the write begins.
             with suppress(TimeoutError):
                 async with asyncio.timeout(0):
                     await stream.write(bytes(20 * MiB))
