@@ -25,11 +25,12 @@ from barrel_p2p import (
 )
 from barrel_p2p.streams import ports, service
 from barrel_p2p.support.platform.machine import LINUX
-from barrel_p2p.support.platform.sockets import reset_at_close
+from barrel_p2p.support.platform.sockets import reset_at_close, writable_only_when_sent
 from harness.async_tests import async_fixture
 from harness.cluster import COOKIE, ask
 from harness.logs import warnings_in
 from harness.net.ports import reserve_port
+from harness.samples import seeds
 from harness.waiting import until
 
 MiB = 1 << 20
@@ -197,15 +198,37 @@ def upload_until_it_fails(sock):
 
 
 @pytest.mark.skipif(not LINUX, reason="only Linux tells the test what a socket has sent")
-async def test_long_last_words_wait_for_a_slow_reader(nodes, sockets, port):
+@pytest.mark.parametrize(
+    ("size", "upload"),
+    [(300_000, 0), (6 * MiB, 0), (6 * MiB, 24 * MiB)],
+    ids=["in the node's socket", "in the stream", "behind an upload"],
+)
+async def test_long_last_words_wait_for_a_slow_reader(nodes, sockets, port, size, upload):
     near, far = nodes
     visitor, server = await sockets.pair(port)
-    await send(server, DATA * 2)  # more than the sockets hold
-    server.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 1)
+    words = (DATA * 2)[:size]
+    uploading = asyncio.create_task(send(visitor, bytes(upload)))
+    await send(server, words)
+    writable_only_when_sent(server)
     await until(lambda: select.select([], [server], [], 0)[1])
     reset(server)
     await until(lambda: not far.streams.statistics()[near.name].open)
-    assert await rest_of(visitor) == (DATA * 2, "reset")
+    await near.ping(far.name)  # The cut has arrived.
+    await uploading
+    assert await rest_of(visitor) == (words, "reset")
+
+
+@pytest.mark.slow
+async def test_a_download_is_cut_even_if_a_write_has_got_the_reset(nodes, sockets, port):
+    """The system reports a reset once. A read after that write finds an ordinary end."""
+    near, far = nodes
+    visitor, server = await sockets.pair(port)
+    await fill(server)
+    reset(server)
+    await send(visitor, b"more")
+    for _ in range(3):  # The bytes reach the server's socket meanwhile.
+        await near.ping(far.name)
+    assert (await rest_of(visitor))[1] == "reset"
 
 
 @keeps_bytes_before_a_reset
@@ -276,6 +299,60 @@ async def test_more_clients_than_the_default_allows(cluster, sockets):
         for ends in [await sockets.pair(port) for _ in range(300)]:
             assert await echoes(*ends)
             reset(ends[0])
+
+
+class Program:
+    """Reads and writes at random. A patient program then ends its direction, and reads to the end."""
+
+    def __init__(self, sock, rng):
+        self.sock, self.rng = sock, rng
+        self.is_patient = rng.random() < 0.5
+        self.sent = self.got = 0
+        self.has_ended = self.saw_end = False
+
+    async def run(self):
+        with suppress(OSError):
+            for step in self.rng.choices([self.read, self.write, self.write], k=self.rng.randrange(8)):
+                with suppress(BlockingIOError):
+                    step()
+                await asyncio.sleep(self.rng.choice([0, 0, 0.002]))
+            if self.is_patient:
+                self.sock.shutdown(socket.SHUT_WR)
+                self.has_ended = True
+                while not self.saw_end:
+                    self.took(await recv(self.sock))
+        if not self.is_patient and self.rng.random() < 0.5:
+            reset(self.sock)
+        else:
+            self.has_ended = True
+            self.sock.close()
+
+    def write(self):
+        size = self.rng.choice([1, 2000, 400_000])
+        self.sent += self.sock.send(DATA[self.sent : self.sent + size])
+
+    def read(self):
+        self.took(self.sock.recv(MiB))
+
+    def took(self, data):
+        is_next = DATA.startswith(data, self.got)
+        assert is_next, "bytes were lost or repeated"
+        self.got += len(data)
+        self.saw_end |= not data
+
+
+@pytest.mark.slow
+async def test_random_programs_see_an_end_only_after_all_bytes_and_leave_nothing_behind(nodes, sockets, port, caplog):
+    for seed in seeds(60):
+        print("seed", seed)
+        one, other = (Program(sock, Random(f"{seed} {n}")) for n, sock in enumerate(await sockets.pair(port)))
+        await asyncio.gather(one.run(), other.run())
+        for reader, writer in ((one, other), (other, one)):
+            assert not reader.saw_end or (writer.has_ended and reader.got == writer.sent)
+            assert reader.saw_end or not (reader.is_patient and writer.is_patient)
+    await all_streams_have_ended(*nodes)
+    await until(lambda: not [task for task in asyncio.all_tasks() if "_copy_to_stream" in repr(task)])
+    assert warnings_in(caplog) == []
 
 
 # --- nodes that fail --------------------------------------------------------------------------------------------------
