@@ -42,7 +42,7 @@ class Outbound(Enum):
 
 
 class Event(Enum):
-    """What happens to a half."""
+    """The causes of a transition."""
 
     #: The program has closed our half.
     CLOSED = auto()

@@ -88,7 +88,7 @@ class StreamStatistics:
 
 
 class _Run:
-    """What the streams of a node have for one run of it. It ends when the node has stopped."""
+    """The local streams and the tunnels of one run of a node. They end when the node has stopped."""
 
     def __init__(self, kernel: Kernel) -> None:
         self.runtime: Final = kernel.runtime
@@ -329,7 +329,7 @@ class Streams:
             async with node.streams.forward("postgres", "db@10.0.0.2") as port:
                 database = await asyncpg.connect(host="127.0.0.1", port=port)
 
-        Whoever reaches the port acts in the name of this node. The peer needn't run yet. A connection that can't be
+        Each client of the port acts in the name of this node. The peer needn't run yet. A connection that can't be
         carried is reset, and the node logs why. After the block, open connections get a second to end, and are then
         reset. If the block raises or the node stops, they are reset at once.
 
