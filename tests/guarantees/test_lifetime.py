@@ -9,11 +9,13 @@ import inspect
 import os
 import pkgutil
 import re
+import time
 from contextlib import contextmanager
 
 import pytest
 
 from barrel_p2p import NoProc, StateUnavailable, receive, self_pid, send
+from barrel_p2p.process.time_slice import SHARED_S
 from barrel_p2p.testing.world import World
 from guarantees.lifetime import situations
 from guarantees.lifetime.bench import Bench, Cart
@@ -223,3 +225,19 @@ def test_each_public_coroutine_has_a_row():
     assert not public - with_rows - covered, "add rows to lifetime/operations.py"
     assert with_rows >= COVERED_BY.keys()
     assert public >= covered
+
+
+@promise("node", "awaits")
+async def test_an_await_gives_way_only_once_beside_a_task_that_uses_up_each_slice(cluster):
+    async def hog():
+        while True:
+            await node.ping(node.name)
+            time.sleep(SHARED_S)  # noqa: ASYNC251
+
+    node = await cluster.node("alice")
+    hogging = asyncio.create_task(hog())
+    await asyncio.sleep(0)
+    for _ in range(3):
+        with pytest.raises(TimeoutError, match="no message"):
+            await receive(timeout=0)
+    hogging.cancel()

@@ -120,6 +120,9 @@ async def receive(match: Callable[[Any], Any] | None = None, timeout: float | No
     if match is not None and not callable(match):
         raise TypeError(f"match must be a function of a message, not {match!r}; did you mean timeout={match!r}?")
     timed_out = timeout is not None and timeout <= 0
+    if timed_out:  # It gives way before it looks, because its error must mean that there is no message now.
+        await process.runtime.time_slice.give_way()
+        mailbox = process.mailbox
     deadline = None
     refused, taken = 0, process.taken  # ``refused`` counts the messages that ``match`` has rejected
     later = len(mailbox)  # The messages that may wait for a later turn. The count only falls, so a search always ends.
@@ -147,9 +150,6 @@ async def receive(match: Callable[[Any], Any] | None = None, timeout: float | No
                     process.end_selective_receive()
                 continue
         if timed_out:
-            if deadline is None and process.runtime.time_slice.must_give_way():
-                await process.runtime.time_slice.next_turn()
-                continue  # The error must mean that there is no message now.
             raise TimeoutError(f"no message within {timeout} s")
         if process.waiter is not None:
             raise ReceiveConflict(f"another task of {process.pid!r} waits in receive() already")
