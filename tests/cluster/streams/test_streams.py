@@ -574,6 +574,7 @@ async def test_a_peer_without_receipts_may_answer_and_return(cluster: Cluster, m
         assert await stream.read() == b"ping"
     with pytest.raises(StreamStopped):
         async with await alice.streams.open("answer", BOB) as stream:
+            await asyncio.sleep(0)  # The first await of a turn doesn't give way, so the write begins.
             with suppress(TimeoutError):
                 async with asyncio.timeout(0):
                     await stream.write(bytes(40 * MiB))
