@@ -35,7 +35,7 @@ class MajorityLease:
         self._needed = needed
         self._lease = lease_s
         self._questions: dict[int, float] = {}  # when they were asked, the latest last
-        self._promises: dict[Atom, float] = {}  # when they end
+        self._promises: dict[Atom, float] = {}  # when they end, until ``withdraw`` or ``clear``
 
     @property
     def until(self) -> float:

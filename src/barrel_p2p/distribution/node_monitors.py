@@ -46,7 +46,7 @@ class NodeMonitors(PeerListener):
 
     def __init__(self) -> None:
         self._subscribers: dict[How, Subscribers] = {}
-        self._watches: dict[Atom, dict[Reference, _Watch]] = {}
+        self._watches: dict[Atom, dict[Reference, _Watch]] = {}  # until the last watch of the node ends
 
     def watch(self, process: Process, node: Atom) -> None:
         """Tell a process once that a node is lost. Each call has its own message."""

@@ -80,6 +80,7 @@ class EntitiesService(PeerListener, NodeService):
         self._joined: dict[str, None] = {}  # Other nodes know that these kinds run here.
         self._unready: dict[str, bool] = {}  # These kinds have not caught up. True: one may need states.
         self.on_unready: list[Callable[[], None]] = []
+        # An entry stays until the channel is up, or the host is unreachable.
         self._unsent: dict[Atom, list[tuple[str, Any]]] = {}  # These messages wait for a channel.
         self._once = OnceLog(log)
         self._joins = Timers(context)  # They delay what this node tells the registry.

@@ -188,14 +188,17 @@ class Core(Scheduler):
         self.pid: Final = pid
         self.mesh: Final = mesh
         self.rng: Final = rng
-        self.connected: dict[Atom, bool] = {}  # whether it is a node of this library
-        self.pending: dict[Atom, int] = {}  # with its version
-        self.known: dict[Atom, int] = {}  # likewise
+        self.connected: dict[Atom, bool] = {}  # whether it is a node of this library, until ``NodeDown``
+        self.pending: dict[Atom, int] = {}  # with its version, until its session ends
+        self.known: dict[Atom, int] = {}  # likewise, until the node is down or can't be reached
+        # An entry stays until ``NodeDown``.
         self.erlang: dict[Atom, None] = {}  # the nodes of ``ErlangUp``. They count as connected once they are joined
+        # An entry stays until the node is joined or down.
         self.unjoined: dict[Atom, None] = {}  # those among them whose names are awaited
         #: Whether the word of Erlang nodes counts for the names of a node's processes.
         self.is_foreign: Final = is_foreign
-        self.removing: dict[Atom, None] = {}
+        self.removing: dict[Atom, None] = {}  # until ``NodeDown`` or ``NodeUp``
+        # An entry stays until the node answers or is down.
         self.silent: dict[Atom, float] = {}  # asked for a lock at that time, and not answered since
         self.names = Names(self)
         self.locks = Locks(self)

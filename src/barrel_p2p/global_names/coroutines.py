@@ -44,7 +44,7 @@ class Answers(Struct):
 
     seconds: float | None = None
     missing: dict[int, Atom] = field(default_factory=dict)
-    answers: dict[Atom, Any] = field(default_factory=dict)
+    answers: dict[Atom, Any] = field(default_factory=dict)  # until the wait ends
 
     def __await__(self) -> Generator[Answers, dict[Atom, Any], dict[Atom, Any]]:
         return (yield self)

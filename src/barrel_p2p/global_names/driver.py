@@ -132,6 +132,7 @@ class GlobalDriver(Driver, PeerListener):
         self._tcp = has_stock_peers(options)
         self.mesh = mesh = self._tcp and self._published
         self.joins_erlang = options.erlang_global and self._published and not self._tcp
+        # An entry stays until the channel closes.
         self.erlang_peers: dict[Atom, None] = {}  # the connected, visible nodes of the Erlang library
         self.machine = GlobalNames(
             kernel.name, process.pid, runtime.creation, mesh=mesh, rng=kernel.rng, is_foreign=is_foreign
@@ -143,11 +144,14 @@ class GlobalDriver(Driver, PeerListener):
         self._lasting: set[int] = set()  # the monitors among these that end only with their connection
         self._numbers: dict[bytes, int] = {}  # by the reference of the monitor
         self._resolving: dict[int, asyncio.Task[None]] = {}
-        self._connecting: dict[Atom, asyncio.Task[None]] = {}
+        self._connecting: dict[Atom, asyncio.Task[None]] = {}  # until the dial ends
         self._dials = asyncio.Semaphore(MAX_DIALS)
+        # An entry stays until the channel closes, or the peer turns out to be a member.
         self._taking_part: dict[Atom, None] = {}  # nodes with a channel
         self._awake = mesh
+        # An entry stays until the peer is woken, turns out to be a member, or is gone.
         self._asleep: dict[Atom, None] = {}  # nodes of this library that would take part and have not been spoken to
+        # An entry stays until the channel closes, or the peer begins to take part.
         self._members: dict[Atom, None] = {}  # peers that have had a lease, and take no part
         self._has_lease: Callable[[Atom, int], bool] = lambda node, creation: False
         self._whereis: Callable[[Any], Pid | None] = self.machine.whereis

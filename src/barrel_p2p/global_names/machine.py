@@ -60,7 +60,7 @@ class GlobalNames:
         self._joins = Joins(core, self._sessions.apply)
         self._partitions = Partitions(core, creation, self._leave)
         self._syncs: list[tuple[Callable[[], None], dict[Atom, None]]] = []  # with the nodes that are missing
-        self._in_sync: dict[Atom, None] = {}
+        self._in_sync: dict[Atom, None] = {}  # until the node is down
         core.run()  # Python warns of a coroutine that never ran
 
     def handle(self, event: events.Event, *, now: float) -> list[events.Action]:

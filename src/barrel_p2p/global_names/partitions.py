@@ -52,8 +52,11 @@ class Partitions:
         self._core = core
         self._id = core.rng.getrandbits(26) << 32 | creation  # tells our reports from those before a restart
         self._leave = leave
+        # An entry stays until a report finds it older than ``REMEMBER_SECONDS``, or needs its place.
         self._reports: dict[tuple[Atom, Atom], tuple[int, int, float]] = {}
+        # An entry stays until ``MAX_REPORTS`` others have followed.
         self._gone: dict[Atom, float] = {}  # when this node lost or left a node
+        # An entry stays until ``MAX_REPORTS`` others have followed.
         self._partings: dict[Atom, tuple[int, float]] = {}  # nodes left on the word of a node, and since when
 
     def gone(self, node: Atom) -> None:

@@ -68,7 +68,8 @@ class Sessions:
     def __init__(self, core: Core, synced: Callable[[Atom], None]) -> None:
         self._core = core
         self._synced = synced
-        self._sessions: dict[Atom, _Session] = {}
+        self._sessions: dict[Atom, _Session] = {}  # until the session has finished, or the node is down
+        # An entry stays until a session begins, or the node is down.
         self._early: dict[Atom, wire.InitConnect] = {}  # of nodes without a session, because they seem to be known
         self.locker = Locker(core, self.deliver)
 

@@ -96,8 +96,8 @@ class Pg(TableMachine[Event, Action]):
         super().__init__()
         self._process = process
         self._local = local
-        self._nodes: dict[Atom, None] = {}  # all that are connected
-        self._peers: dict[Atom, _Peer] = {}
+        self._nodes: dict[Atom, None] = {}  # all that are connected, until they are down
+        self._peers: dict[Atom, _Peer] = {}  # until the node or its scope is down
         self.refused: Counter[str] = Counter()  # messages and members of peers, by reason
 
     # --- this node ----------------------------------------------------------------------------------------------------

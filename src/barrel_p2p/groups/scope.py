@@ -56,6 +56,7 @@ class Scope(Driver, PeerListener):
         self._mesh = context.options.over_tcp and bool(context.options.published)
         self._show = show
         self._monitors: dict[Pid, Monitor] = {}
+        # An entry stays until the node is down.
         self._warned: dict[Atom, set[str]] = {}  # the refusals that were logged, for each connected node
         process = runtime.spawn(self._serve, name=name, max_mailbox=own_answers.MAX_WAITING)
         process.trap_exit = True

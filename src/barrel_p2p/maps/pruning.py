@@ -32,6 +32,7 @@ class Pruning:
         self._membership = membership
         self._table = membership.table
         self._lease_s = context.options.lease_ms / 1000
+        # An entry stays until the writer is back, or ``MAX_WRITERS`` others have followed.
         self._dead: dict[Atom, None] = {}  # Membership forgets them after minutes, and a copy may be away for longer.
         self._awaited = Timers(context)  # by writer
 

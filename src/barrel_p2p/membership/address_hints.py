@@ -51,7 +51,7 @@ class AddressHints:
         self._kernel = kernel
         self._overlay = overlay
         self._table = table
-        self._hints: dict[_Run, _Hint] = {}  # the latest last
+        self._hints: dict[_Run, _Hint] = {}  # the latest last, until each expires
         self._expiries = Timers(kernel)  # by run
         # A hook may know only the configured addresses, and a hint must not lead around its relay.
         self._dials_hints = not kernel.options.over_tcp and kernel.options.on_address is None

@@ -34,7 +34,7 @@ class Arrivals:
 
     def __init__(self, *, patience_s: float) -> None:
         self._patience_s = patience_s
-        self._looks: dict[Atom, _Look] = {}
+        self._looks: dict[Atom, _Look] = {}  # until the next ``look``
 
     def look(self, late: Mapping[Atom, Connection], now: float) -> list[Atom]:
         """Return the neighbours whose silence proves nothing. All that aren't ``late`` are forgotten."""

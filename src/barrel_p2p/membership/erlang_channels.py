@@ -47,7 +47,7 @@ class ErlangChannels(PeerListener, NodeService):
         self._context = context
         self._membership = membership
         self._dials = Timers(context)
-        self._holds: dict[Channel, asyncio.Task[None]] = {}
+        self._holds: dict[Channel, asyncio.Task[None]] = {}  # until the channel closes
         membership.watch(OnLease(self._lease_changed))
         context.listen(self)
 

@@ -78,7 +78,7 @@ class ErlangEntries:
         self._server = server
         self._clears_former_run = clears_former_run and not has_ephemeral_name(context.name)
         self._cleared: dict[Atom, None] = {}  # Erlang nodes. An entry ends as the oldest of too many.
-        self._copies: dict[Atom, _Copy] = {}
+        self._copies: dict[Atom, _Copy] = {}  # until the task of the member ends
         #: For Erlang nodes that connect later. An entry ends as the oldest of too many, and its tombstones expire.
         self._ended: dict[Atom, None] = {}
         membership.watch(self._peer_changed)

@@ -66,6 +66,7 @@ class ErlangLeases(LeaseTable):
         self._max = MAX_NODES  # the simulator lowers it
         self._speaks_for = speaks_for or (lambda: [node])
         self._clock = clock or Clock()
+        # An entry stays until its heartbeat is older than ``TTL_MS``.
         self._emitted: dict[Atom, int] = {}  # the latest heartbeat of each other member
         self._rules = Rules(check=_check, max_key_bytes=1100, max_value_bytes=100, max_entries=MAX_NODES)
 

@@ -58,6 +58,7 @@ class ErlangRuns:
         self._write = write
         self._list_entries = list_entries
         self._needs_channel = needs_channel
+        # An entry stays until the node's entries are shown, or found to be dropped.
         self._unchecked: set[Atom] = set()  # Erlang nodes whose hidden entries may be those of a former run
         self._patience = Timers(context)  # by node
         membership.watch(self._peer_changed)

@@ -32,7 +32,7 @@ class ErlangTasks:
         self._work = work
         self._condition = condition
         self._tasks = Tasks(context.runtime.loop)
-        self._started: dict[Atom, asyncio.Task[None]] = {}
+        self._started: dict[Atom, asyncio.Task[None]] = {}  # until the channel closes, or the condition ends
         membership.watch(self._peer_changed)
 
     async def stop(self) -> None:

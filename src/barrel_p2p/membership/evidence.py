@@ -39,11 +39,13 @@ class Evidence:
         self._node_leases = node_leases
         self._erlang_leases = erlang_leases
         self._changed = changed
+        # An entry stays until ``sweep`` forgets the node, or ``MAX_STRANGERS`` others have followed.
         self._strangers: dict[Atom, None] = {}  # the oldest first
-        self._closed_dials: dict[Atom, _ClosedDial] = {}
+        self._closed_dials: dict[Atom, _ClosedDial] = {}  # until the node connects or counts as dead
         self._ticked = now
         self._ran = 0.0  # seconds up to the last tick, without pauses; the next two are times of this clock
         self._grace_until = 0.0
+        # An entry stays until the node has a lease again, or counts as dead or ended.
         self._grace: dict[Atom, float] = {}  # of nodes whose leases ended soon after a pause of this node
 
     # --- leases -------------------------------------------------------------------------------------------------------

@@ -30,8 +30,9 @@ class Farewell:
         self._context = context
         self._leases = leases
         self._table = table
+        # An entry stays until this node has stopped.
         self._told: dict[Atom, set[Atom]] = {}  # whose goodbyes each peer has got from this node
-        self._pings: dict[Atom, asyncio.Task[None]] = {}
+        self._pings: dict[Atom, asyncio.Task[None]] = {}  # until this node has stopped
         self._is_handed_over = False
         self._news = asyncio.Event()
 

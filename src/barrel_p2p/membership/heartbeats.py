@@ -33,9 +33,12 @@ class HeartbeatExchange:
         self._table = table
         self._received = received
         self._outgoing = HeartbeatTable()
+        # An entry stays until the channel closes, or misses a message.
         self._in_step: set[Channel] = set()  # These have got the last packed message.
-        self._incoming: dict[Channel, HeartbeatTable] = {}
+        self._incoming: dict[Channel, HeartbeatTable] = {}  # until the channel closes
+        # An entry stays until the heartbeat is sent again, or the channel closes.
         self._warned: set[Channel] = set()  # These know that this node withholds its heartbeat.
+        # An entry stays until the peer sends its heartbeat again, or the channel closes.
         self._withholding: set[Channel] = set()  # These withhold theirs.
         context.serve(HEARTBEATS, self._take_plain)
         context.serve(PACKED, self._unpack)

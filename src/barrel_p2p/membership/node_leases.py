@@ -143,6 +143,7 @@ class NodeLeases(LeaseTable):
         self._leases = {node: self._own}
         self._renewed: dict[Atom, None] = {}  # since ``heartbeats`` was called
         self._to_broadcast: dict[Atom, None] = {}  # neighbours told of these since our last heartbeat
+        # An entry stays until a later heartbeat comes, or ``tidy`` finds it too old.
         self._unconfirmed: dict[Atom, int] = {}  # the number of the first old heartbeat of each unknown node
 
     def alive(self, node: Atom) -> bool:

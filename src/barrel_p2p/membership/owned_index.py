@@ -30,9 +30,9 @@ class OwnedIndex:
     """
 
     def __init__(self) -> None:
-        self.of_node: dict[Atom, dict[Hashable, Entry]] = {}
+        self.of_node: dict[Atom, dict[Hashable, Entry]] = {}  # until the node's last entry is removed
         self.shown: dict[Hashable, tuple[Entry, ...]] = {}
-        self.checksums: dict[Atom, int] = {}
+        self.checksums: dict[Atom, int] = {}  # until the node's last entry is removed
 
     def add(self, index: Hashable, node: Atom, entry: Entry) -> None:
         """Add or replace an entry. The caller then shows or hides it."""

@@ -192,15 +192,19 @@ class OwnedMap:
         self.told_to_erlang: Final[set[Atom]] = set()
         self._index = OwnedIndex()
         self._awaited: dict[Atom, int] = {}  # nodes that never had a lease, and until when their entries are shown
+        # An entry stays until the node is back, or its entries are dropped.
         self._hidden: dict[Atom, int] = {}  # nodes with hidden entries, and since when
+        # An entry stays until the node is back, or ``MAX_GONE`` others have followed.
         self._gone: dict[Atom, None] = {}  # nodes whose entries were dropped
-        self._reviews: dict[Atom, _Review] = {}
+        self._reviews: dict[Atom, _Review] = {}  # until the last slice
         self._disputed: list[tuple[Any, int]] = []  # names of ours, each with the stamp to write above
         self._overruled = 0
+        # An entry stays until the node's lease ends.
         self._inventories: dict[Atom, Inventory] = {}  # of living Erlang nodes. Other nodes may still send old entries.
         self._refuted: list[Entry] = []  # such entries in the present delta
         self._superseded: list[Entry] = []  # likewise, the entries of former runs of Python nodes
         self._abandoned: list[Entry] = []  # likewise, the entries of clients that are gone
+        # An entry stays until the next merge.
         self._verdicts: dict[tuple[Atom, int | None], bool] = {}  # likewise, whether each of its runs is current
 
     # --- looking up ---------------------------------------------------------------------------------------------------

@@ -38,7 +38,7 @@ class HeartbeatTable:
 
     def __init__(self) -> None:
         self._rows: list[Row] = []
-        self._slots: dict[Atom, int] = {}
+        self._slots: dict[Atom, int] = {}  # until the sender starts a new table
 
     def __len__(self) -> int:
         return len(self._rows)

@@ -52,8 +52,10 @@ class PathChecks:
         self._report = report
         self._probes = Timers(context)  # by peer
         self._patience = Timers(context)  # by peer
-        self._waiters: dict[Atom, int] = {}
+        self._waiters: dict[Atom, int] = {}  # until the last wait ends
+        # An entry stays until the check ends.
         self._silent: dict[Atom, _Reading] = {}  # of connected peers. Their pings are still under way.
+        # An entry stays until a pong comes, or the channel closes.
         self._pinged_at: dict[Atom, float] = {}  # the first ping since the last pong
         self._calls = Tasks(context.runtime.loop)
         self._is_stopped = False

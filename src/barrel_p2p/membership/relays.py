@@ -15,6 +15,7 @@ class Relays:
         self._context = context
         self._overlay = overlay
         self._table = table
+        # An entry stays until the node is responsive again, or dead.
         self._failed: dict[Atom, list[Atom]] = {}  # by the node behind them, the latest failure last
 
     def choose(self, node: Atom) -> Atom | None:

@@ -95,6 +95,7 @@ class Membership(PeerListener, NodeService):
         self._replication = replication
         self._watchers: list[Watcher] = []
         self._heartbeat_watchers: list[Callable[[], None]] = []
+        # An entry stays until the channel closes.
         self._heard_at: dict[Atom, float] = {}  # when each Python neighbour last sent heartbeats or answered a check
         self._changes: deque[NodeAlive | NodeDead | NodeRestarted] = deque()  # of leases, not yet in the records
         self._untold: deque[PeerChanged] = deque()  # of records

@@ -14,8 +14,8 @@ class MembershipTable:
 
     def __init__(self, own: Peer) -> None:
         self._name = own.name
-        self._peers: dict[Atom, Peer] = {}
-        # Indexes of the records, because each tick asks for their sizes.
+        self._peers: dict[Atom, Peer] = {}  # until ``Evidence`` forgets the node, minutes after it has gone
+        # Indexes of the records, because each tick asks for their sizes. Their entries change and end with the records.
         self._alive: dict[Atom, None] = {}
         self._members: dict[Atom, None] = {}
         self._erlang: dict[Atom, None] = {}

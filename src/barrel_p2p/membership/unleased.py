@@ -42,7 +42,7 @@ class UnleasedNodes:
         self._context = context
         self._on_gone = on_gone
         self._tasks = Tasks(context.runtime.loop)
-        self._watches: dict[Atom, asyncio.Task[None] | None] = {}
+        self._watches: dict[Atom, asyncio.Task[None] | None] = {}  # until the peer has a lease, or is gone
 
     def __iter__(self) -> Iterator[Atom]:
         return iter(self._watches)

@@ -76,6 +76,7 @@ class _MemberFeed(Feed[MemberChange]):
 
     def __init__(self, members: Iterable[Atom]) -> None:
         super().__init__()
+        # An entry stays until the reader takes the change.
         self._pending: OrderedDict[tuple[Atom, Literal["join", "end"]], MemberChange] = OrderedDict()
         for node in members:
             self.note(MemberChange(node, "joined"))

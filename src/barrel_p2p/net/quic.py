@@ -96,8 +96,8 @@ class QuicTransport(Transport):
         self._on_accept = on_accept
         self._endpoint: _native.QuicEndpoint | None = None
         self._listens_on_one_address = False
-        self._connections: dict[int, QuicConnection] = {}
-        self._inbound: dict[int, QuicConnection] = {}
+        self._connections: dict[int, QuicConnection] = {}  # until the connection has ended
+        self._inbound: dict[int, QuicConnection] = {}  # until its TLS handshake ends
         self._dials: dict[int, asyncio.Future[None]] = {}
         self._readers = Readers(self.loop)
         keep_from_children(self)

@@ -67,8 +67,8 @@ class TcpTransport(Transport):
         self._listener: socket.socket | None = None
         keep_from_children(self)
         keep_loop_from_children(self.loop)
-        self._connections: set[TcpConnection] = set()
-        self._strangers: dict[Connection, int] = {}  # with their numbers at the gate
+        self._connections: set[TcpConnection] = set()  # until the connection has ended
+        self._strangers: dict[Connection, int] = {}  # with their numbers at the gate, until the handshake ends
         self._turned_away: Counter[str] = Counter(refused_load=0, refused_address=0, gave_way=0)
         self._retry: asyncio.TimerHandle | None = None
 

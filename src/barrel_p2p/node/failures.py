@@ -50,7 +50,7 @@ class AppFailures(NodeService):
         self._overlay = overlay
         self._table = membership.table
         self._notify = notify
-        self._failed: dict[Atom, int] = {}
+        self._failed: dict[Atom, int] = {}  # until ``MAX_FAILED`` others have followed
         context.serve(NAME, self._received)
 
     def stop(self) -> None:

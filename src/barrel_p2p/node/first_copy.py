@@ -54,6 +54,7 @@ class FirstCopy(PeerListener, NodeService):
         self._membership = membership
         self._joining = joining
         self._tables = tables
+        # An entry stays until the node is neither alive nor connected.
         self._started_by: dict[Atom, float] = {}  # of the living Python nodes that this node has met
         self._copying: asyncio.Task[None] | None = None
         self._asking: asyncio.Task[None] | None = None  # for the copies of all members

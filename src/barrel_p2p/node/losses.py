@@ -39,7 +39,7 @@ class Losses:
         self._context = context
         self._table = membership.table
         self._registry = registry
-        self._members: dict[Atom, Loss] = {}
+        self._members: dict[Atom, Loss] = {}  # until the member is back, or ``MAX_LOSSES`` others have followed
         self._services: dict[Hashable, Loss] = {}
         for reason in ("dead", "failed"):  # Prometheus sees no increase in a series that begins with 1.
             context.telemetry.count(MEMBERS_LOST, reason, by=0)

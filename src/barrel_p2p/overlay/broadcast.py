@@ -86,6 +86,7 @@ class BroadcastDriver(PeerDriver):
         super().__init__(self.machine, context, PROCESS)
         self._membership = membership
         self._is_silent = is_silent
+        # An entry stays until the channel's gate opens.
         self._gates: dict[str, Gate] = {}  # one for each busy channel that senders wait for
         self.wire = PlumtreeWire(context.name, context.codec)
         self._loss_log = RepeatLog(log, logging.WARNING, context.runtime.loop)

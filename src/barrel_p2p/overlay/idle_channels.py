@@ -64,7 +64,7 @@ class IdleChannels(PeerDriver):
         self._kept = kernel.kept_peers
         self._sweep_seconds = kernel.options.dist_gc_sweep_period_ms / 1000
         self._min_age = kernel.options.dist_gc_min_age_ms / 1000
-        self._seen: dict[Atom, _Seen] = {}
+        self._seen: dict[Atom, _Seen] = {}  # until the channel closes
         self._released = Timers(kernel)  # by peer
         self.closed = 0
 

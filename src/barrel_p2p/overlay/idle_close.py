@@ -103,7 +103,7 @@ class IdleClose:
     """The retired channels of one node, to all its peers."""
 
     def __init__(self) -> None:
-        self._retired: dict[Atom, _Retired] = {}
+        self._retired: dict[Atom, _Retired] = {}  # until the channel closes or is used again
         self._number = 0
 
     def handle(self, event: Event, *, now: float) -> list[Action]:

@@ -63,9 +63,10 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         self._found_addresses: dict[Atom, Address] = {}  # of contacts, until ``MAX_FOUND`` others have followed
         self._contacts = Contacts(kernel.options.contact_nodes, slot=kernel.carrier.slot)
         self._wire = HyParViewWire(kernel.name, kernel.listen_address)
+        # An entry stays until the node shows a membership, or its channel closes.
         self._strangers: dict[Atom, None] = {}  # Erlang nodes over TCP: most have no membership
         self._alone = True
-        self._ports: dict[Atom, int] = {}  # on which connected peers say that they listen
+        self._ports: dict[Atom, int] = {}  # on which connected peers say that they listen, until the channel closes
         self._joins: dict[asyncio.Future[None], Atom | None] = {}  # None: through any contact
         self._contacted: list[Atom] = []
         self._look_up: asyncio.Task[None] | None = None

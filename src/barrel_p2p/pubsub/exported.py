@@ -53,7 +53,7 @@ class ExportedTopics:
         self._publish_here = publish
         self._patterns: dict[str, set[bytes]] = {"publish": set(), "subscribe": set()}
         self._relays: dict[Pid, _Relay] = {}  # by subscriber
-        self._subscriptions: Counter[Atom] = Counter()  # by node
+        self._subscriptions: Counter[Atom] = Counter()  # by node, until its last subscription ends
         context.exports.serve(self._publish, MODULE, "publish")
         context.exports.serve(self._subscribe, MODULE, "subscribe")
         context.exports.serve(self._unsubscribe, MODULE, "unsubscribe")

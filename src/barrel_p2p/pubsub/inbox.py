@@ -64,7 +64,7 @@ class _Publisher(Struct):
 class Inbox(TableMachine[Arrived, Deliver | Answer]):
     def __init__(self) -> None:
         super().__init__()
-        self._publishers: OrderedDict[Run, _Publisher] = OrderedDict()
+        self._publishers: OrderedDict[Run, _Publisher] = OrderedDict()  # until ``MAX_PUBLISHERS`` others have followed
 
     def _on_arrived(self, event: Arrived) -> None:
         frame, to = event.frame, event.frame.to[0]

@@ -136,12 +136,15 @@ class Interests(TableMachine[Event, Action]):
         self._is_current = True  # whether ``own`` is
         self._has_left = False  # then it wants nothing
         self.needed = 0
+        # An entry stays until the run has been absent for ``FORGET_S``.
         self._known: dict[Atom, dict[int, Interest]] = {}  # by name and creation
         self._count = 0
-        self._absent: dict[Run, float] = {}  # since when, the longest first
-        self._borders: dict[Run, None] = {}  # of present nodes
-        self._neighbours: dict[Atom, NeighbourUp] = {}
+        self._absent: dict[Run, float] = {}  # since when, the longest first, until the run is back or forgotten
+        self._borders: dict[Run, None] = {}  # of present nodes, until the run is absent, or no border any more
+        self._neighbours: dict[Atom, NeighbourUp] = {}  # until ``NeighbourDown``
+        # An entry stays until the neighbour is alive again, or leaves.
         self._hung: set[Atom] = set()  # the neighbours that count as dead
+        # An entry stays until the next flood.
         self._news: dict[Run, list[tuple[Interest, Atom | None]]] = {}  # to be flooded, with the peer that has it
         self._flooded_at = -inf
 

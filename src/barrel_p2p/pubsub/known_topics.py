@@ -94,7 +94,7 @@ class KnownTopics(TableMachine[Event, Action]):
         super().__init__()
         self._is_needed = is_needed
         self._helper = helper
-        self._nodes: dict[Run, _Node] = {}
+        self._nodes: dict[Run, _Node] = {}  # until ``Forgotten``
 
     def all(self) -> list[Wanted]:
         return [Wanted(node.topics, node.present, ANY_ADDED) for node in self._nodes.values()]

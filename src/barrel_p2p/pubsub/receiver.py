@@ -48,8 +48,9 @@ class Receiver(Driver):
         self._context = context
         self._subscribers = subscribers
         self._outdated = outdated
+        # An entry stays until ``MAX_NODES`` others have followed.
         self._ways: OrderedDict[Atom, Atom] = OrderedDict()  # the peer that a publisher's last frame came from
-        self._collected: dict[tuple[Run, Run], Ack] = {}
+        self._collected: dict[tuple[Run, Run], Ack] = {}  # until ``COLLECT_S`` have passed
         self._full: dict[Process, dict[Run, Answer | None]] = {}  # with the publishers that wait for it
 
     def came_by(self, publisher: Atom, peer: Atom) -> None:

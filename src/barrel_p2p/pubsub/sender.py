@@ -69,7 +69,7 @@ class Sender(Driver):
         self._packer = Packer(Codec(max_bytes=(1 << 32) - 1))  # each message was checked against the limits
         self._collects = False
         self._added = False  # in this turn
-        self.congested: dict[Run, tuple[Topics, Gate]] = {}
+        self.congested: dict[Run, tuple[Topics, Gate]] = {}  # until the node's congestion ends
         self.flushed_at = context.now()
 
     def add(self, topic: bytes, body: bytes) -> bool:

@@ -20,9 +20,10 @@ from barrel_p2p.term.types import Atom
 
 class Trimmer:
     def __init__(self) -> None:
+        # An entry stays until the reader answers directly, or ``MAX_NODES`` others have followed.
         self._relays: OrderedDict[Atom, Atom] = OrderedDict()  # the client that a reader's last answer came through
         self._addressees: list[object] = []  # of the last frame, which is trimmed for one client after the other
-        self._by_client: dict[Atom, list[object]] = {}
+        self._by_client: dict[Atom, list[object]] = {}  # until the index is built again
 
     def answered(self, reader: Atom, through: Atom, *, is_client: bool) -> None:
         """Note the peer that brought an acknowledgement of ``reader``."""

@@ -93,6 +93,7 @@ class RegistryService(PeerListener, NodeService):
         self._internal: set[Atom] = set()  # the names of the library's own services
         self.subscribers = ServiceSubscribers()
         self._watches: Watches[Latest[Services]] = Watches(context.runtime)
+        # An entry stays until the entry changes, or is no longer outdated.
         self._omitted: dict[tuple[Hashable, Atom], Service] = {}  # what look-ups took for outdated, by name and node
         self._watchers: list[Watcher] = []
         self._internal_watchers: list[Watcher] = []

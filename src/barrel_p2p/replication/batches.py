@@ -28,7 +28,7 @@ class Batches:
 
     def __init__(self, send: Callable[[Atom, Mapping[Any, Any]], None]) -> None:
         self._send = send
-        self._batches: dict[Atom, _Batch] = {}
+        self._batches: dict[Atom, _Batch] = {}  # until ``flush``
 
     @property
     def peers(self) -> list[Atom]:

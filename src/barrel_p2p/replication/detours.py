@@ -55,7 +55,7 @@ class Detours:
         self._context = context
         self._deliver = deliver
         self._lost = lost
-        self._detours: dict[Atom, _Detour] = {}
+        self._detours: dict[Atom, _Detour] = {}  # until the pull ends
         self._expiry = Timers(context)
         context.serve(NAME, self._received)
 

@@ -86,7 +86,7 @@ class ReplicaDriver(PeerDriver):
         self._joins_deltas = joins_deltas
         self.joiner = Joiner(broadcasts.pacer, self._spread)
         self._batches = Batches(self._send_delta)
-        self._marks: dict[Atom, int] = {}  # under way to each peer
+        self._marks: dict[Atom, int] = {}  # under way to each peer, until they return, or the channel closes
         self._tickets: dict[asyncio.Future[events.Outcome], Reference | None] = {}  # with the call to Erlang
         self._receipt: Receipt | None = None  # while a flush listens to a peer
         self.filled = asyncio.Event()  # clear while ``Replica.is_filling``

@@ -200,7 +200,7 @@ class Replica(TableMachine[Event, Action]):
         self._past = PastExchange(self._map, self._answer) if self._map is not None and self._map.keeps_past else None
         self._asks_for_past = asks_for_past
         self._has_holders = has_holders
-        self.partners: dict[Atom, bytes | None] = {}
+        self.partners: dict[Atom, bytes | None] = {}  # until the next ``PartnersChanged``
         self._merged: dict[Atom, None] = {}  # the holders whose copies this one has merged, until ``HolderChanged``
         self.unconfirmed: int | None = None
         self.may_know_more = False

@@ -32,7 +32,7 @@ class SendQueues:
     """The queues of one replica. ``refuse`` is told why something isn't sent."""
 
     def __init__(self, refuse: Callable[[str], None]) -> None:
-        self._peers: dict[Atom, _Peer] = {}
+        self._peers: dict[Atom, _Peer] = {}  # until the queue is empty, or ``drop``
         self._refuse = refuse
 
     @property

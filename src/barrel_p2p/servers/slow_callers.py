@@ -41,9 +41,9 @@ class SlowCallers:
         self._is_pool: Final = is_pool
         self._arrivals: Final = itertools.count()
         #: These nodes get one turn even at a closed gate, because a stream may close it again before the server looks.
-        self._due: Final[set[Atom]] = set()
-        self._times: Final[dict[Atom, ReplyTimes]] = {}
-        self.gates: Final[dict[Atom, Gate]] = {}
+        self._due: Final[set[Atom]] = set()  # until they have had that turn
+        self._times: Final[dict[Atom, ReplyTimes]] = {}  # until no call of the node waits or runs
+        self.gates: Final[dict[Atom, Gate]] = {}  # until the gate opens
         self.lanes: Final[dict[_Lane, CallOrder]] = {}
 
     @property

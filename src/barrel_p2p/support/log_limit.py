@@ -44,8 +44,8 @@ class LogLimit(logging.Filter):
     def reset(self) -> None:
         """Forget all lines so far."""
         self._until = 0.0
-        self._spent: Counter[str] = Counter()
-        self._left_out: Counter[str] = Counter()
+        self._spent: Counter[str] = Counter()  # until the period ends
+        self._left_out: Counter[str] = Counter()  # until the period ends
 
     def filter(self, record: logging.LogRecord) -> bool:
         peer = None if getattr(record, "unproven", False) else getattr(record, "peer", None)

@@ -272,7 +272,7 @@ class VotesDriver(PeerDriver):
         self._membership = membership
         self._election = election
         self._idle = overlay.idle
-        self._dialled: dict[Atom, None] = {}  # living voters
+        self._dialled: dict[Atom, None] = {}  # living voters, until their lease changes, or no candidate needs them
         membership.watch(OnLease(lambda change: self._dialled.pop(change.node, None)))
         self.machine = votes.Votes(
             context.name,

@@ -64,7 +64,7 @@ class Absence:
         self._timers = Timers(kernel)
         self._remembered = copy.former_members[:MAX_MEMBERS]
         self._former = tuple(self._remembered)
-        self._alive: dict[Atom, None] = {}
+        self._alive: dict[Atom, None] = {}  # until they are members no more
         self._ended: dict[Atom, float] = dict.fromkeys(self._remembered, inf)  # with the time to forget each
         self._started = self._next_ask = 0.0
         self._met = inf  # since when there has been a member

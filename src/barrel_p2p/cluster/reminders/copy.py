@@ -95,6 +95,7 @@ class Copy(NodeService):
         self._unsaved: list[Entry] = []  # in memory only, until the next turn of the event loop
         self._unconfirmed = False  # this node has written since the copies were last found equal
         self._written_meanwhile = False  # and since the last comparison began
+        # An entry stays until the next comparison.
         self._clients: dict[Atom, Span] = {}  # what the vector said of the clients among the neighbours
         self._names: dict[Hashable, set[str]] = {}  # of the reminders of entities, by tag and key
         self._flushing: asyncio.Task[None] | None = None

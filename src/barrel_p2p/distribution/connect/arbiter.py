@@ -106,11 +106,11 @@ class Arbiter(TableMachine[events.Event, events.Action]):
         self._max_incoming = max_incoming
         self._max_wanted = max_wanted
         self._asks = asks
-        self._wanted: dict[Atom, _Wanted] = {}
-        self._outgoing: dict[Atom, _Outgoing] = {}
-        self._incoming: dict[Atom, _Incoming] = {}
-        self._channels: dict[Atom, _Channel] = {}
-        self._timers: set[Atom] = set()
+        self._wanted: dict[Atom, _Wanted] = {}  # until the channel is up, or the dials are given up
+        self._outgoing: dict[Atom, _Outgoing] = {}  # until the dial ends
+        self._incoming: dict[Atom, _Incoming] = {}  # until the handshake ends
+        self._channels: dict[Atom, _Channel] = {}  # until the channel closes
+        self._timers: set[Atom] = set()  # until the timer fires or is stopped
         self._last_number = 0
         self._leaves = False
         self._stopped = False

@@ -70,7 +70,7 @@ class Carrier(ABC):
         self, name: Atom, options: Options, data_dir: DataDir, addresses: dict[Atom, Address], counts: HandshakeCounts
     ) -> None:
         self.keys: NodeKeys | None = None
-        self.former_addresses: dict[Atom, Address] = {}
+        self.former_addresses: dict[Atom, Address] = {}  # until joining releases the former member
         self.hint_for: Callable[[Atom], Address | None] = lambda name: None
         self.is_client = has_ephemeral_name(name)
         self._name = name

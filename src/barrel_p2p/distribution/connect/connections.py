@@ -109,18 +109,21 @@ class Connections(Driver):
         self._carrier = carrier
         self._rng = rng
         self._penalties = Penalties()
-        self._channels: dict[Atom, Channel] = {}
+        self._channels: dict[Atom, Channel] = {}  # until the channel closes or is retired
         #: The channels that take messages.
         self.open: Mapping[Atom, Channel] = self._channels
         #: The channel to a node, or None. It is the dict's own method, because each message to another node needs it.
         self.up: Callable[[Atom], Channel | None] = self._channels.get
         #: Hears of a queued message that turns out to be too large for its peer.
         self.on_too_large: OnTooLarge = lambda *_: None
+        # An entry stays until the channel closes or is restored.
         self._retired: dict[Atom, Channel] = {}  # about to be closed. Their messages wait in ``_pending``
-        self._pending: dict[Atom, Pending] = {}
+        self._pending: dict[Atom, Pending] = {}  # until the channel is up, or the dials are given up
+        # An entry stays until its connection fails or closes.
         self._connections: dict[int, Any] = {}  # the Attempt, Accepting or Channel of each number
-        self._away: dict[Atom, _Away] = {}
+        self._away: dict[Atom, _Away] = {}  # until the node is back, or ``MAX_AWAY`` others have followed
         self._away_clients: dict[Atom, None] = {}  # among these, until ``MAX_AWAY_CLIENTS`` others have followed
+        # An entry stays until the peer connects, or ``MAX_AWAY`` others have followed.
         self.incompatible: dict[Atom, None] = {}  # the peers that the log has named as too old or too new
         self.refusals = RepeatLog(log, logging.WARNING, self._loop)  # of incoming connections
         self._tasks: dict[asyncio.Task[None], None] = {}

@@ -49,7 +49,7 @@ class Dials:
     """The dials that wait for the first answer of their nodes."""
 
     def __init__(self) -> None:
-        self._waiting: dict[Atom, _Dial] = {}
+        self._waiting: dict[Atom, _Dial] = {}  # until the dial ends
 
     async def run(self, name: Atom, found: Found, connecting: Awaitable[Reached]) -> Reached | None:
         """Return the result of ``connecting``, or None if the node has moved."""

@@ -21,7 +21,7 @@ class KeptPeers(PeerListener):
     def __init__(self, connections: Connections) -> None:
         self._dials = Timers(LoopClock(asyncio.get_running_loop()))
         self._connections = connections
-        self._kept: set[Atom] = set()
+        self._kept: set[Atom] = set()  # until the program disconnects the peer
         self._stopped = asyncio.Event()
         connections.listen(self)
 

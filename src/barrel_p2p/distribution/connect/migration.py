@@ -122,7 +122,7 @@ class Migration:
         self.connections = connections
         self._runtime = runtime
         self._carrier = carrier
-        self._moving: dict[Atom, asyncio.Future[None]] = {}
+        self._moving: dict[Atom, asyncio.Future[None]] = {}  # until the move ends
 
     def stats(self, peer: Atom) -> PathStats:
         return PathStats.of(self._channel(peer))
@@ -295,7 +295,7 @@ class MigrationServer(GenServer):
 
     async def init(self, migration: Migration) -> None:
         self._migration = migration
-        self._waiting: Counter[Atom] = Counter()
+        self._waiting: Counter[Atom] = Counter()  # until the peer's last request is answered
         follower = HostFollower(migration)
         migration.connections.listen(follower)
         watch, task = HostWatch(follower.addresses_changed, follower.routes_changed), asyncio.current_task()

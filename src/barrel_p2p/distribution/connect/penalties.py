@@ -29,6 +29,7 @@ class Penalties:
     """``now`` is in monotonic seconds. When the table is full, it forgets the peer with the oldest offence."""
 
     def __init__(self) -> None:
+        # An entry stays until the peer returns after ``CLEAN_AFTER``, or ``MAX_PEERS`` others have followed.
         self._records: dict[str, _Record] = {}
 
     def offended(self, name: str, *, now: float) -> float:

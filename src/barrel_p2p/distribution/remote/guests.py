@@ -27,7 +27,8 @@ class TooManyGuests(BarrelError):
 class Guests:
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
-        self._of: dict[str, dict[Process, None]] = {}
+        self._of: dict[str, dict[Process, None]] = {}  # until the peer's last process ends
+        # An entry stays until the peer's last process ends.
         self._logged: set[str] = set()  # peers that were logged because they have too many
 
     def spawn(

@@ -21,6 +21,7 @@ class Listings(Generic[Item]):
     def __init__(self, rng: Random, size: Callable[[Item], int]) -> None:
         self._rng = rng
         self._size = size
+        # An entry stays until the listing ends, or newer ones need its place.
         self._open: dict[tuple[str, str, int], AsyncGenerator[Item, None]] = {}
 
     async def page(

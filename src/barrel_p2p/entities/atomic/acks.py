@@ -72,7 +72,7 @@ class Acks:
         self._owner = owner
         self._send = send
         self._waiting: dict[Hashable, _Waiting] = {}
-        self._unsent: dict[tuple[str, Atom], _Message] = {}  # by kind and host
+        self._unsent: dict[tuple[str, Atom], _Message] = {}  # by kind and host, until the message is sent
         self._unconfirmed = PendingRequests[Atom, _Message](context.creation << 32)  # unlike those of earlier runs
         self._timers = Timers(context)
 

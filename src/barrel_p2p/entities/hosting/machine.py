@@ -80,6 +80,7 @@ class _Process(Struct, gc=False):
     stage: _Stage = _Stage.FETCHING
     pid: Pid | None = None  # It is set once the process runs.
     needs_successor: bool = False  # The key must run again, whether or not somebody asks for it.
+    # An entry stays until the node forgets the pid, or is lost.
     readers: dict[Atom, None] = field(default_factory=dict)  # These nodes know the pid.
 
     @property
@@ -98,7 +99,7 @@ class _Wanted(Struct):
     """A key that needs a process."""
 
     key: Key
-    askers: dict[Atom, None] = field(default_factory=dict)
+    askers: dict[Atom, None] = field(default_factory=dict)  # until they are answered
     deadline: float = -inf  # Its last caller times out then.
     asked: float = -inf
     lives_on: bool = False  # It had a process that must go on, whether or not somebody waits.

@@ -67,7 +67,7 @@ class HostDiscovery(PeerListener):
         self._changed = changed
         self._number = 0
         self._start = self._met = self._context.now()  # the start, and the first neighbour
-        self._waits_for: dict[Atom, None] = {}
+        self._waits_for: dict[Atom, None] = {}  # until they answer, or the search ends
         self._reported: dict[str, dict[Atom, int]] = {}
         self._timers = Timers(context)
         self.is_complete = True

@@ -27,8 +27,8 @@ class HostMesh:
 
     def __init__(self, context: ServiceContext) -> None:
         self._runtime = context.runtime
-        self._hosts: dict[Atom, None] = {}
-        self._monitors: dict[Atom, Monitor] = {}
+        self._hosts: dict[Atom, None] = {}  # until the next ``keep``
+        self._monitors: dict[Atom, Monitor] = {}  # until the host is lost, or no longer kept
         self._timers = Timers(context)
         self._is_stopped = False
 

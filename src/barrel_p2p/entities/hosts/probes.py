@@ -80,7 +80,7 @@ class BrokenPathDetector(_Probe):
     def __init__(self, context: ServiceContext, registry: RegistryService, membership: Membership) -> None:
         super().__init__(context, registry)
         self._membership = membership
-        self._seen: dict[Atom, _Seen] = {}
+        self._seen: dict[Atom, _Seen] = {}  # until the next heartbeats
         self.hosts: Mapping[Atom, int] = {}
         membership.watch_heartbeats(self._heartbeats_arrived)
 

@@ -67,6 +67,7 @@ class HostTable:
         self._lost = lost
         self._usable: dict[str, tuple[Atom, ...]] = {}
         self._called: dict[str, None] = {}  # This node may know pids of these kinds.
+        # An entry stays until the next ``refresh``.
         self._out_of_reach: set[Atom] = set()  # These hosts were reported as lost.
         self.discovery = HostDiscovery(context, overlay, membership, self._known_hosts, changed)
         self.path_detector = BrokenPathDetector(context, registry, membership)

@@ -71,7 +71,7 @@ class StoreCheck:
         self._refusal: str | None = None  # from this host's own evidence
         self._conflict: str | None = None  # Other hosts have another store.
         self._unmoved: str | None = None  # Other hosts have states on their disks.
-        self._peers: dict[Atom, Mapping[Any, Any]] = {}
+        self._peers: dict[Atom, Mapping[Any, Any]] = {}  # until the next ``set_hosts``
         self._knows_peers = False
         self._noticed: str | None = None
         self._change = asyncio.Event()

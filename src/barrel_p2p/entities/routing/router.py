@@ -109,6 +109,7 @@ class Router(Driver, Resolver):
         self._bytes = 0  # of waiting messages
         self._gate = Gate()
         self._waiting: dict[_Message, None] = {}
+        # An entry stays until the next turn.
         self._questions: dict[tuple[str, Atom], list[routes.Ask]] = {}  # Those of one turn share their messages.
         self._watches = Tasks(context.runtime.loop)  # of hosts that may be gone
         self._failures = CallFailures(context)

@@ -189,7 +189,8 @@ class Routes(TableMachine[Event, Action]):
         self._left: dict[Id, Atom] = {}  # These hosts may still have messages for a key.
         self._left_before: dict[Id, Atom] = {}  # This is ``_left`` before the last tick.
         self._reasons: OrderedDict[Id, tuple[str, float]] = OrderedDict()  # the oldest first
-        self._stalls: dict[tuple[str, Atom], _Stall] = {}
+        self._stalls: dict[tuple[str, Atom], _Stall] = {}  # until ``REASON_TTL_S`` have passed
+        # An entry stays until the host is lost.
         self._hosts: set[Atom] = set()  # Only these nodes may be in the other tables.
         self.pids: OrderedDict[Id, Pid] = OrderedDict()  # the oldest first
 

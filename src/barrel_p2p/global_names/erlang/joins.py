@@ -50,8 +50,9 @@ class Joins:
         self._has_used_names = False
         self._task: Task | None = None
         self._operations: dict[Any, None] = {}  # that wait for the task
+        # An entry stays until the attempt ends.
         self._joining_nodes: dict[Atom, None] = {}  # of this attempt, unless they have gone or must be asked again
-        self.unsupported: dict[Atom, str] = {}
+        self.unsupported: dict[Atom, str] = {}  # until the node is down
 
     def ask(self, op: Any) -> None:
         """Join all Erlang nodes from now on. ``op``, if any, is done when none is left to join."""

@@ -83,6 +83,7 @@ class Waves:
         self._answer = answer
         self._numbers = count(1)
         self._seen: dict[Wave, float] = {}
+        # An entry stays until the node's waves or its record are forgotten.
         self._origins: dict[Atom, int] = {}  # of these waves, with their creations
         self._timers = Timers(self._context)
         self.missed: list[Atom] = []

@@ -46,6 +46,7 @@ class Redials(PeerListener):
         named = kernel.options.contact_nodes
         self._from_dns = can_change(named)
         self._contacts = {Atom(contact): None for contact in named if contact != kernel.name}
+        # An entry stays until the peer is back, or is given up.
         self._lost: dict[Atom, int | None] = {}  # with the creation that was lost
         self._is_running = False
         self._pause = PAUSE * kernel.options.contact_retry_ms / 1000

@@ -94,22 +94,24 @@ class Links(TableMachine[Event, Action]):
         self._is_client = is_client
         self._wanted = CLIENT_LINKS if is_client else config.active_size  # places that this node tries to fill
         self._running = False
-        self._channels: dict[str, Channel] = {}
-        self._active: dict[str, Kind] = {}
-        self._leaves: dict[str, Kind] = {}
+        self._channels: dict[str, Channel] = {}  # until the channel closes
+        self._active: dict[str, Kind] = {}  # until the peer leaves the view
+        self._leaves: dict[str, Kind] = {}  # until the peer leaves the view
         self._reserved: dict[str, float] = {}  # until when silent members among the leaves keep their places
         self._passive = PassiveView(config, rng)
-        self._pending: dict[str, _Pending] = {}
-        self._lingering: dict[str, None] = {}
+        self._pending: dict[str, _Pending] = {}  # until the request is answered or fails
+        self._lingering: dict[str, None] = {}  # until the peer disconnects or is a neighbour again
         self._lost = LostNeighbours(rng)
         self._pace = Pace(config)
         self._refusals = 0  # since the last shuffle
         self._failures = 0.0  # see ``_may_dial``
         self._failed_at = float("-inf")
+        # An entry stays until ``MAX_INSISTENT`` others have followed.
         self._insisted: dict[str, float] = {}  # when a peer last took the place of another one
         self._chosen_at = float("-inf")  # when we last chose a neighbour
         self._sent: list[str] = []  # the passive peers in our last shuffle
         self._contacts = config.contact_nodes
+        # An entry stays until the next lookup.
         self._ranks: dict[str, int] = {}  # of contacts from service records; a lower rank is tried earlier
         self._round: list[str] = []  # contacts that are still to be tried before the next pause
         self._contact_wait = 0.0  # the next pause

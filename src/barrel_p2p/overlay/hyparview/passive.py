@@ -39,9 +39,11 @@ class PassiveView:
         self._burial = max(2 * self._age, MIN_BURIAL)
         self._rng = rng
         self._cleaned_at = float("-inf")
+        # An entry stays until the name is too old, fails too often or makes room.
         self.names: dict[str, float] = {}  # when the peer gave its last sign of life, or others named it first
         self._buried: dict[str, float] = {}  # names that grew too old, and until when hearsay is ignored
         self._left: dict[str, float] = {}  # nodes that have left, and until when their names are ignored
+        # An entry stays until the name leaves the view, or its wait is ended.
         self._faults: dict[str, tuple[int, float]] = {}  # failures (0: it refused), and when it may be tried again
 
     def add(self, peer: str, now: float, sent: list[str] | None = None, *, hearsay: bool = False) -> None:
@@ -169,8 +171,9 @@ class LostNeighbours:
 
     def __init__(self, rng: Random) -> None:
         self._rng = rng
+        # An entry stays until ``discard`` is called, or later losses need its place.
         self._peers: dict[str, tuple[float, float]] = {}  # the wait, and when it is over
-        self._was_silent: dict[str, bool] = {}
+        self._was_silent: dict[str, bool] = {}  # until the peer leaves ``_peers``
 
     def add(self, peer: str, now: float, *, was_silent: bool) -> None:
         self.discard(peer)

@@ -135,6 +135,7 @@ class _Missing(Struct):
     announcers: list[str] = field(default_factory=list)
     grafts: int = 0
     asked: str | None = None  # the last one to be asked
+    # An entry stays until the peer is lost, or the broadcast arrives.
     unanswered: dict[str, float] = field(default_factory=dict)  # the requests under way: to whom, and since when
 
 
@@ -171,11 +172,13 @@ class Plumtree(TableMachine[Event, Action]):
         self._has_lossy_links = has_lossy_links  # as with the simulator's datagrams, where a request may get lost
         self._is_idempotent = is_idempotent
         self._has_joined = False
+        # An entry stays until the neighbour leaves.
         self._known_since: dict[str, float] = {}  # the start of each neighbour's run, as in ``PeerUp``
+        # An entry stays until the neighbour leaves.
         self._answered_at: dict[str, float] = {}  # when each neighbour last sent a payload that we may have requested
-        self._clients: set[str] = set()  # among the neighbours
-        self._eager: dict[str, Kind] = {}
-        self._lazy: dict[str, Kind] = {}
+        self._clients: set[str] = set()  # among the neighbours, until they leave
+        self._eager: dict[str, Kind] = {}  # until the link turns lazy, or the neighbour leaves
+        self._lazy: dict[str, Kind] = {}  # until the link turns eager, or the neighbour leaves
         # A dict takes longer and longer to find its oldest entry, the more of them were deleted.
         self._seen: OrderedDict[bytes, float] = OrderedDict()  # when it was received, oldest first
         self._cached: OrderedDict[bytes, _Cached] = OrderedDict()  # likewise
@@ -184,6 +187,7 @@ class Plumtree(TableMachine[Event, Action]):
         self._received_at = -inf  # when the last one came
         self._since_lot = 0  # see ``_is_flooded``
         self._missing: dict[bytes, _Missing] = {}
+        # An entry stays until its count is zero.
         self._owned: dict[str, int] = {}  # how many of the missing broadcasts count against a peer's quota
         self._grafts_due: list[tuple[float, bytes]] = []  # a heap
         self._lateness = Lateness(config.least_graft_ms / 1000, config.graft_ms / 1000, config.first_graft_ms / 1000)

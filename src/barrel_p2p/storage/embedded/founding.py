@@ -52,8 +52,9 @@ class Founding:
         self._known = known
         self._joining = joining
         self._timers = Timers(driver.context)
-        self._asked: dict[Atom, float] = {}
+        self._asked: dict[Atom, float] = {}  # until the members are asked afresh
         self._answered: set[str] = set()
+        # An entry stays until the member answers, or all are asked afresh.
         self._unreached: dict[Atom, int | None] = {}  # Dials to these members have failed, after these heartbeats.
         self._met = MetNodes(lambda name: driver.members[Atom(name)].state in (State.DEAD, State.UNKNOWN))
         self._began = driver.context.now()

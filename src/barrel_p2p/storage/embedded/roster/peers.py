@@ -35,12 +35,13 @@ class Peers:
     def __init__(self, name: str, has_lease: Callable[[str], bool]) -> None:
         self._name = name
         self._has_lease = has_lease
-        self._hosts: dict[str, float] = {}  # that membership knows, and since when
-        self._connected: dict[str, _Peer] = {}
+        self._hosts: dict[str, float] = {}  # that membership knows, and since when, until the next ``set_hosts``
+        self._connected: dict[str, _Peer] = {}  # until ``reset``
+        # An entry stays until the answer comes, or the node is no host any more.
         self._asked: dict[str, float] = {}  # since when a hello is unanswered
-        self.statuses: dict[str, Status] = {}
+        self.statuses: dict[str, Status] = {}  # until the next ``refresh``
         self.names: dict[int, str] = {}
-        self.lost: dict[str, _Peer] = {}
+        self.lost: dict[str, _Peer] = {}  # until its disk is heard of again, or ``MAX_VOTERS`` others have followed
 
     def set_hosts(self, hosts: Collection[str], now: float) -> None:
         self._hosts = {name: self._hosts.get(name, now) for name in sorted(hosts) if name != self._name}
