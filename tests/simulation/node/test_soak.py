@@ -10,7 +10,7 @@ from soak import load
 
 pytestmark = pytest.mark.slow
 
-HOURS, STEP_S = 76, 20
+HOURS, STEP_S = 84, 20
 
 
 def test_nothing_grows_in_three_days():
@@ -33,8 +33,8 @@ def test_nothing_grows_in_three_days():
             await asyncio.sleep(STEP_S)
             if hour >= 36 and not hour % 4:
                 samples.append(load.table_sizes(hosts[0].node))
-        # Tombstones go when version vectors are exchanged, every 15 steps. The first samples span such a cycle.
-        return load.grown(samples[:4], samples[-2:], margin=5)  # an entry for each visitor would add 20
+        # Tombstones go when version vectors are exchanged, every 15 steps. Four samples span such a cycle.
+        return load.grown(samples[:4], samples[-4:], margin=5)  # an entry for each visitor would add 20
 
     grown = World().play(soak, limit=10_000)
     assert not grown, "\n".join(grown)

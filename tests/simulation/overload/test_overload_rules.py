@@ -1,6 +1,7 @@
 """The documented guarantees of entities also hold in an overload, while a host stops, and for nested calls."""
 
 import asyncio
+import itertools
 
 import pytest
 
@@ -66,9 +67,14 @@ async def workshop(world):
         lambda: all(len({one.node.entities.owner("worker", key) for key in range(30)}) == 3 for one in hosts)
     )
     assert await caller.run(offer, lambda key: Worker.ref(key, timeout=60).total(), 30) == [0] * 30
-    keys = (await host.run(host.node.entities.running, "worker"))[:KEYS]
-    assert len(keys) == KEYS
+    keys = keys_of(host, KEYS)
+    assert await caller.run(offer, lambda number: Worker.ref(keys[number], timeout=60).total(), KEYS) == [0] * KEYS
     return caller, host, keys, began
+
+
+def keys_of(host, count):
+    owned = (key for key in itertools.count() if host.node.entities.owner("worker", key) == host.name)
+    return list(itertools.islice(owned, count))
 
 
 async def offer(call, count, rate=None):
@@ -185,8 +191,8 @@ async def test_a_steady_load_is_served_at_capacity_again_after_an_outage(
 ):
     """The outage leaves a line in which each call has nearly timed out when it is sent. That must not last."""
     caller, host, *_ = await workshop(world)
-    await caller.run(offer, lambda key: Worker.ref(key).total(), 200)
-    own = await host.run(host.node.entities.running, "worker")
+    own = keys_of(host, keys)
+    await caller.run(offer, lambda number: Worker.ref(own[number]).total(), keys)
 
     def call(number):
         arguments = (seconds,) if name == "wait" else (number, seconds)
