@@ -1,6 +1,6 @@
 """Keeps a node that has joined from being ready until it has the services and groups of its cluster.
 
-The copy of a Python member has the entries of all nodes. That of an Erlang member has only its own services. So a node
+The copy of a Python member has the entries of all nodes. An Erlang member sends only its own services. So a node
 that has joined through an Erlang node asks every member, until a Python member vouches for a complete copy.
 """
 
