@@ -282,8 +282,9 @@ async def test_a_burst_that_fits_its_timeout_succeeds_soon_after_a_rush(world):
 async def test_answers_that_a_busy_caller_reads_late_do_not_spread_its_line_over_the_keys(world, monkeypatch):
     """Each short line of a key would admit all calls, although their sum is far too long."""
     caller, host, *_ = await workshop(world)
-    await caller.run(offer, lambda key: Worker.ref(key).total(), 200)
-    own, join, waited_at_key = await host.run(host.node.entities.running, "worker"), Throttle.join, []
+    own = keys_of(host, 70)  # With 40 keys, each would get more calls than its own limit allows.
+    await caller.run(offer, lambda number: Worker.ref(own[number]).total(), len(own))
+    join, waited_at_key = Throttle.join, []
 
     def watched_join(throttle, call, now):
         if not (has_place := join(throttle, call, now)) and throttle._is_key:
