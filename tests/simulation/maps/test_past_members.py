@@ -74,7 +74,7 @@ def test_a_member_that_was_away_for_a_month_brings_no_removed_key_back(seed):
 async def test_a_file_gets_only_the_days_that_have_changed(world, monkeypatch):
     host = await world.start("shop", shop)
     give_past([host], 50)
-    await asyncio.sleep(TICK_S)
+    await asyncio.sleep(2 * TICK_S)  # The host's clock may be slower than that of the story.
     writes = count_disk_writes(monkeypatch)
 
     async def days_written():

@@ -19,7 +19,7 @@ from harness.stories import story
 
 async def workers_of(world, backend, count):
     """Start clients on one machine, which know no other node than ``backend``."""
-    names = (f"client-{world.rng.randbytes(FINGERPRINT_DIGITS // 2).hex()}@10.9.0.1" for _ in range(count))
+    names = (f"client-{world.rng.randbytes(FINGERPRINT_DIGITS // 2).hex()}@10.0.9.1" for _ in range(count))
     workers = [await world.start(name) for name in names]
     for worker in workers:
         await worker.run(worker.node.connect, backend.name)
