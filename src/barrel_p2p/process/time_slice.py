@@ -18,8 +18,9 @@ Class = TypeVar("Class", bound=type)
 
 #: Seconds. Two slices stay well below the 0.1 s after which the log says that a process has blocked the event loop.
 SHARED_S: Final = 0.02
-#: The awaits of one task in a slice: about a millisecond. They also end a loop in a simulation, where no time passes.
-AWAITS: Final = 250
+#: The awaits of one task in a slice. They end a loop where no time passes, as in a simulation. Elsewhere the time is
+#: up at about the same moment, because each needless interruption is one more place for a cancellation.
+AWAITS: Final = 10_000
 
 
 class TimeSlice:
@@ -27,14 +28,20 @@ class TimeSlice:
 
     Only a callback can tell that the loop has turned, and one in each turn would slow every round trip. So the rest of
     a slice serves later turns too, and one turn may take two slices.
+
+    Args:
+        spares_cleanup: A task that is being cancelled doesn't give way. A scope of anyio would cancel it again there.
     """
 
-    __slots__ = ("_awaits", "_awaits_left", "_end", "_has_turned", "_now", "_seconds", "_task")
+    __slots__ = ("_awaits", "_awaits_left", "_end", "_has_turned", "_now", "_seconds", "_spares_cleanup", "_task")
 
-    def __init__(self, now: Callable[[], float], *, seconds: float = SHARED_S, awaits: int = AWAITS) -> None:
+    def __init__(
+        self, now: Callable[[], float], *, seconds: float = SHARED_S, awaits: int = AWAITS, spares_cleanup: bool = False
+    ) -> None:
         self._now = now
         self._seconds = seconds
         self._awaits = awaits
+        self._spares_cleanup = spares_cleanup
         self._end = 0.0
         self._awaits_left = 0
         self._has_turned = True  # since the slice began
@@ -50,10 +57,11 @@ class TimeSlice:
         self._awaits_left -= 1
         if self._awaits_left > 0 and self._now() < self._end:
             return False
-        if asyncio.current_task() is self._task:
-            return True
-        self._admit_task()
-        return False
+        task = asyncio.current_task()
+        if task is None or task is not self._task:
+            self._admit_task()
+            return False
+        return not (self._spares_cleanup and task.cancelling())
 
     async def next_turn(self) -> None:
         """Give way. That counts as the task's first await in the next turn."""

@@ -25,6 +25,7 @@ from barrel_p2p.overlay.plumtree.wire import AROUND_PAYLOAD
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.current import caller_in
+from barrel_p2p.process.time_slice import TimeSlice
 from barrel_p2p.pubsub import interests, wire
 from barrel_p2p.pubsub.exported import ExportedTopics
 from barrel_p2p.pubsub.inbox import Arrived
@@ -45,6 +46,7 @@ log = logging.getLogger("barrel_p2p.pubsub")
 LINGER_S: Final = 0.25  # from the last message to the stop, for interests that are under way
 PING_S: Final = 1.0  # The timeout for a neighbour to confirm that it has sent all interests.
 UNJOINED_S: Final = 5.0  # from the message of a client to the warning that it has not joined; a join takes less
+PUBLISHES: Final = 250  # in a time slice: about a millisecond, after which subscribers on this node can read
 
 
 class PubSubService(PeerDriver, NodeService):
@@ -64,6 +66,7 @@ class PubSubService(PeerDriver, NodeService):
         self._topics = TopicsDriver(kernel, overlay, self._interests, self._tell_sender)
         self._standing: Literal["new", "member", "left"] = "new"
         self._published = 0
+        self._time_slice = TimeSlice(kernel.runtime.now, awaits=PUBLISHES)
         self._may_be_lonely = kernel.is_client  # until the first message that needs a cluster
         overlay.listen(self._view_changed)
         self._trimmer = Trimmer()
@@ -112,9 +115,8 @@ class PubSubService(PeerDriver, NodeService):
         """Send a message as soon as no subscriber's node is congested."""
         while gates := self.gates(topic):
             await gates[0].future()
-        time_slice = self._kernel.runtime.time_slice
-        if self.send(topic, message) or time_slice.must_give_way():
-            await time_slice.next_turn()
+        if self.send(topic, message) or self._time_slice.must_give_way():
+            await self._time_slice.next_turn()
         if topic in self.subscribers.topics and (process := caller_in(self._kernel.runtime)) and process.gates:
             await process.wait_for_gates()  # of full mailboxes on this node
 

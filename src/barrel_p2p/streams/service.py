@@ -46,6 +46,7 @@ from barrel_p2p.process.threads import loop_only
 from barrel_p2p.process.time_slice import cooperative
 from barrel_p2p.streams.ports import Offer, Ports
 from barrel_p2p.streams.stream import Stream
+from barrel_p2p.streams.writers import Writers
 from barrel_p2p.support.blocks import asynccontextmanager
 from barrel_p2p.support.waiting import raise_next_turn, wait_until
 from barrel_p2p.term.node_name import validate_node_name, validate_node_pattern
@@ -94,6 +95,7 @@ class _Run:
         self.runtime: Final = kernel.runtime
         self.local: Final = LocalStreams(kernel.options.max_streams, kernel.options.max_unread_bytes)
         self.ports: Final = Ports(kernel)
+        self.writers: Final = Writers(kernel.runtime.time_slice)
         self.runtime.on_stopped[self._close] = None
         if self.runtime.has_stopped:
             self._close()
@@ -233,7 +235,8 @@ class Streams:
         key = _tag(tag)
         name = validate_node_name(peer)
         runtime = self._kernel().runtime
-        stream = Stream(await self._open_bytes(key, name, timeout), runtime, key, name, self._make_socket)
+        writers = self._run().writers
+        stream = Stream(await self._open_bytes(key, name, timeout), runtime, key, name, writers, self._make_socket)
         owner = current.get()
         if owner is not None and owner.runtime is runtime:
             stream.own(owner)
@@ -279,7 +282,7 @@ class Streams:
             opened.refuse()
             return
         opened.accept(receipts=receipts)
-        stream = Stream(opened, runtime, tag, peer, self._make_socket)
+        stream = Stream(opened, runtime, tag, peer, self._run().writers, self._make_socket)
         self._track(opened, stream)
         if isinstance(acceptor, Pid):
             process = runtime.find(acceptor)
@@ -421,6 +424,7 @@ async def _serve(handler: Handler, stream: Stream) -> None:
         log.info("the stream %r of %s ended early: %s", stream.tag, stream.peer, causes[0], extra={"peer": stream.peer})
         raise Exit((SHUTDOWN, Atom("stream"))) from None
     if stream.owner == self_pid():  # it wasn't given to another process
+        await stream._writers.take_turn(stream._queue)
         stream.leave()
 
 

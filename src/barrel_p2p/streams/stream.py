@@ -17,7 +17,7 @@ from barrel_p2p.process.process import Process
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.threads import loop_only
-from barrel_p2p.streams.writers import Writers
+from barrel_p2p.streams.writers import WriteQueue, Writers
 from barrel_p2p.support.executors import in_thread
 from barrel_p2p.term.types import Atom, Pid
 
@@ -46,17 +46,20 @@ class Stream:
     """
 
     __slots__ = (
-        "_bytes", "_make_socket", "_monitor", "_runtime", "_time_slice", "_tunnelled", "_writers",
+        "_bytes", "_make_socket", "_monitor", "_queue", "_runtime", "_time_slice", "_tunnelled", "_writers",
         "id", "owner", "peer", "tag",
     )  # fmt: skip
 
-    def __init__(self, stream: ByteStream, runtime: Runtime, tag: bytes, peer: Atom, make_socket: MakeSocket) -> None:
+    def __init__(
+        self, stream: ByteStream, runtime: Runtime, tag: bytes, peer: Atom, writers: Writers, make_socket: MakeSocket
+    ) -> None:
         self._bytes = stream
         self._tunnelled: ByteStream | None = None  # after ``to_socket``, when ``_bytes`` only raises errors
         self._make_socket = make_socket
         self._runtime = runtime
         self._time_slice = runtime.time_slice
-        self._writers = Writers(runtime.time_slice)
+        self._writers = writers
+        self._queue = WriteQueue()
         self._monitor: Monitor | None = None
         self.tag: Final = tag
         """Tells what the stream is for, and selects its acceptor."""
@@ -146,7 +149,8 @@ class Stream:
 
         >>> await stream.write(b"hello")
 
-        A cancelled write of up to 1 MiB has sent nothing. A larger one may have sent some or all of its bytes.
+        A cancelled write of up to 1 MiB has sent nothing. A larger one may have sent some or all of its bytes. A task
+        can be cancelled between two writes, so write a record in one call if it must never be cut.
 
         Args:
             data: ``bytes`` are sent without a copy, and kept alive until the peer has them. Other buffers are copied
@@ -159,11 +163,12 @@ class Stream:
             StreamLost: The connection was lost.
         """
         must_give_way = self._time_slice.must_give_way()
-        if must_give_way or self._writers.holder is not None:
-            await self._writers.take_turn(give_way=must_give_way)
+        if must_give_way or self._writers.bursts:
+            await self._writers.take_turn(self._queue, give_way=must_give_way)
         while self._bytes.is_full:
             await self._bytes.wait_for_room()
-            await self._writers.take_turn()  # An earlier writer may have woken too, and given way.
+            await self._writers.take_turn(self._queue)  # An earlier writer may have woken too, and given way.
+        self._queue.writer = id(asyncio.current_task())
         await self._bytes.write(data)
 
     async def send_file(self, path: str | os.PathLike[str], progress: Callable[[int, int], Any] | None = None) -> int:
@@ -213,7 +218,7 @@ class Stream:
             StreamRefused: The peer has no acceptor for the tag.
             StreamLost: The connection was lost before.
         """
-        await self._writers.take_turn()
+        await self._writers.take_turn(self._queue)
         self._bytes.finish()
         await self._bytes.acknowledged()
 
@@ -253,7 +258,7 @@ class Stream:
             self.reset(0)
             return
         try:
-            await self._writers.take_turn()
+            await self._writers.take_turn(self._queue)
             await self._bytes.deliver()
         finally:
             self.leave()

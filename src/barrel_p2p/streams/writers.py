@@ -1,63 +1,81 @@
-"""Keeps the bytes of a stream in the order that they would have if no writer gave way.
+"""Keeps the bytes of streams in the order that they would have if no writer gave way.
 
-Tasks that share a stream may write a header and then its body. So a writer that gives way keeps the stream, until it
-ends or waits for something else. Later writers queue behind it, and so does ``close``.
+Tasks that share a stream may write a header and then its body. So the writes that a task makes in a row are a *burst*,
+which lasts until the task ends or waits for something else. A task that gives way within its burst keeps each stream
+that it wrote last. Later writers of such a stream queue behind it, and so does ``close``.
+
+A task is known by its ``id`` here, because a stream must not keep its last writer alive.
 """
 
 from __future__ import annotations
 
 import asyncio
-from typing import Any
+from functools import partial
+
+from msgspec import Struct, field
 
 from barrel_p2p.process.time_slice import TimeSlice
 
 
-class Writers:
-    """The queue of one stream.
+class WriteQueue(Struct, eq=False):
+    """The writers of one stream.
 
-    Invariant: tasks wait only while there is a ``holder``.
-
-    Attributes:
-        holder: The task that keeps the stream. Without one, any task may write.
+    Invariant: tasks wait only while ``writer`` has a burst.
     """
 
-    __slots__ = ("_is_suspended", "_time_slice", "_waiting", "holder")
+    writer: int = 0  # the task that has written last, or whose turn it is
+    waiting: dict[int, asyncio.Future[None]] = field(default_factory=dict)  # the oldest first
+
+
+class _Burst(Struct):
+    is_suspended: bool = True  # Its task is about to continue.
+    queues: dict[WriteQueue, None] = field(default_factory=dict)  # Tasks wait in these for the end of the burst.
+
+
+class Writers:
+    """The writers of all streams of a node. A task that waits in a queue keeps no stream, so there is no deadlock.
+
+    Attributes:
+        bursts: Those that have been interrupted, by task. Each ends one step after its last interruption.
+    """
 
     def __init__(self, time_slice: TimeSlice) -> None:
         self._time_slice = time_slice
-        self.holder: asyncio.Task[Any] | None = None
-        self._is_suspended = False  # The holder is about to continue, so it keeps the stream.
-        self._waiting: dict[asyncio.Task[Any] | None, asyncio.Future[None]] = {}  # the oldest first
+        self.bursts: dict[int, _Burst] = {}
 
-    async def take_turn(self, *, give_way: bool = False) -> None:
-        """Return once the current task may write. With ``give_way``, the event loop turns before."""
-        task = asyncio.current_task()
-        must_queue = self.holder is not None and self.holder is not task
+    async def take_turn(self, queue: WriteQueue, *, give_way: bool = False) -> None:
+        """Return once the current task may write to a stream. With ``give_way``, the event loop turns before."""
+        task = id(asyncio.current_task())
+        must_queue = queue.writer != task and queue.writer in self.bursts
         if not (must_queue or give_way):
             return
         try:
             if must_queue:
-                self._waiting[task] = asyncio.get_running_loop().create_future()
-                await self._waiting[task]
+                self.bursts[queue.writer].queues[queue] = None
+                queue.waiting[task] = asyncio.get_running_loop().create_future()
+                await queue.waiting[task]
             else:
-                self.holder = task
-                self._is_suspended = True
+                self._give_turn(queue, task)
                 await self._time_slice.next_turn()
         finally:
-            self._waiting.pop(task, None)
-            if self.holder is task:
-                self._is_suspended = False
-                self._time_slice.after_step(self._pass_on)
-            del task  # It may hold an error, whose traceback holds this frame.
+            queue.waiting.pop(task, None)
+            if queue.writer == task:
+                self.bursts[task].is_suspended = False
+                self._time_slice.after_step(partial(self._end_burst, task))
 
-    def _pass_on(self) -> None:
-        """The step of the holder has ended. Let the next task write, unless the holder has only given way again."""
-        if self._is_suspended:
+    def _give_turn(self, queue: WriteQueue, task: int) -> None:
+        burst = self.bursts.setdefault(task, _Burst())
+        burst.is_suspended = True
+        burst.queues[queue] = None
+        queue.writer = task
+
+    def _end_burst(self, task: int) -> None:
+        """The step of a task has ended. Let the next tasks write, unless it has only given way again."""
+        if task not in self.bursts or self.bursts[task].is_suspended:
             return
-        self.holder = None
-        for task, turn in self._waiting.items():
-            if not turn.cancelled():
-                self.holder = task
-                self._is_suspended = True
-                turn.set_result(None)
-                return
+        for queue in self.bursts.pop(task).queues:
+            for successor, turn in queue.waiting.items():
+                if not turn.cancelled():
+                    self._give_turn(queue, successor)
+                    turn.set_result(None)
+                    break

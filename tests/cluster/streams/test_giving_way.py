@@ -4,16 +4,20 @@ import asyncio
 import random
 from contextlib import suppress
 
-from barrel_p2p import StreamError, StreamStopped
-from barrel_p2p.process.time_slice import AWAITS
+import anyio
 
-ROUNDS = 2 * AWAITS + 1  # in one turn of the event loop, which may take two time slices
+from barrel_p2p import StreamError, StreamStopped
+from harness.internals import AWAITS_PER_SLICE, shorten_time_slice
+
+ROUNDS = 2 * AWAITS_PER_SLICE + 1  # in one turn of the event loop, which may take two time slices
 
 
 async def stream_to(cluster, handler):
     alice = await cluster.node("alice")
     bob = await cluster.node("bob")
     bob.streams.register_acceptor("tag", handler)
+    shorten_time_slice(alice)
+    shorten_time_slice(bob)
     return await alice.streams.open("tag", bob.name)
 
 
@@ -127,3 +131,61 @@ async def test_a_cancelled_read_loses_nothing(cluster):
             break
         await asyncio.wait([reader])
     assert received == sent
+
+
+async def test_records_stay_together_on_each_of_several_streams(cluster):
+    first = await stream_to(cluster, echo)
+    node = first._runtime.node
+    streams = [first, *[await node.streams.open("tag", first.peer) for _ in range(2)]]
+
+    async def write_records(name):
+        for part in [name, b"\n"] * ROUNDS:
+            for stream in streams:
+                await stream.write(part)
+
+    await asyncio.gather(write_records(b"a"), write_records(b"b"))
+    for stream in streams:
+        await stream.close()
+        assert await stream.read() == b"a\n" * ROUNDS + b"b\n" * ROUNDS
+
+
+async def test_a_feed_holds_up_no_stream_of_other_tasks(cluster):
+    async def feed():
+        while True:
+            await busy.write(b"x")
+
+    busy = await stream_to(cluster, echo)
+    other = await busy._runtime.node.streams.open("tag", busy.peer)
+    feeding = asyncio.create_task(feed())
+    await asyncio.sleep(0)
+    await other.write(b"hello")
+    await other.close()
+    assert await other.read() == b"hello"
+    feeding.cancel()
+    busy.reset()
+
+
+async def test_a_handler_that_returns_lets_the_burst_of_its_task_end(cluster):
+    async def handler(stream):
+        async def write_rows():
+            for _ in range(3 * ROUNDS):
+                await stream.write(b"x")
+
+        tasks.append(asyncio.create_task(write_rows()))
+        await asyncio.sleep(0)
+
+    tasks = []
+    stream = await stream_to(cluster, handler)
+    assert len(await stream.read()) == 3 * ROUNDS
+
+
+async def test_a_cleanup_under_a_cancelled_scope_writes_all_its_rows(cluster):
+    stream = await stream_to(cluster, echo)
+    with anyio.move_on_after(0):
+        try:
+            await asyncio.Event().wait()
+        finally:
+            for _ in range(3 * ROUNDS):
+                await stream.write(b"x")
+    await stream.close()
+    assert len(await stream.read()) == 3 * ROUNDS

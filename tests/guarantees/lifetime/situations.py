@@ -15,13 +15,13 @@ from functools import partial
 import anyio
 
 import barrel_p2p as bp
-from barrel_p2p.process.time_slice import AWAITS
 from guarantees.lifetime.bench import MOMENT_S
 from guarantees.lifetime.operations import lock, result_of, within
 from guarantees.promises import holds
+from harness.internals import AWAITS_PER_SLICE, shorten_time_slice
 
 MAX_POINTS = 50  # of an operation at which it is cancelled, and of a stop at which operations begin
-MAX_ROUNDS = 2 * AWAITS + 1  # in one turn of the event loop, which may take two time slices
+MAX_ROUNDS = 2 * AWAITS_PER_SLICE + 1  # in one turn of the event loop, which may take two time slices
 INVITE_RETRIES = (TimeoutError, bp.LockLost, bp.NodeDown)
 FOR_ANY_THREAD = ("send", "cast, entity", "cast_method", "PubSub.broadcast")
 SETTLE_S = 0.05  # for the signals of a cancelled operation
@@ -138,6 +138,7 @@ async def in_a_loop(operation, bench):
         holds(False, f"{MAX_ROUNDS} rounds hold the event loop")
 
     if operation.gives_way:
+        shorten_time_slice(bench.node)
         await error_of(bench.start_task(repeat(), in_process=operation.in_process), bench)
 
 
