@@ -17,7 +17,7 @@ from barrel_p2p.process.isolation import CopyingWaiter
 from barrel_p2p.process.process import REDUCTIONS, RUNNING, Process, alias_in
 from barrel_p2p.process.subject import fields_of
 from barrel_p2p.support.shown import printable
-from barrel_p2p.term.size import weigh_message
+from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom, Pid
 
 if TYPE_CHECKING:
@@ -283,7 +283,7 @@ def is_awaited_call(runtime: Runtime, message: Any) -> bool:
 
 def _weight(message: Any) -> int:
     with suppress(EncodeError):  # a local message may hold anything, and another a fun that no node reads any more
-        return weigh_message(message)
+        return weigh(message)
     return 0
 
 

@@ -23,7 +23,9 @@ from barrel_p2p.errors import DecodeError, EncodeError, Refused
 from barrel_p2p.support.once_log import OnceLog
 from barrel_p2p.term.codec import Codec, is_term
 from barrel_p2p.term.maps import TermMap
+from barrel_p2p.term.measuring import Measurement
 from barrel_p2p.term.refusals import with_class
+from barrel_p2p.term.size import weigh
 from barrel_p2p.term.stored import decode_without_objects
 from barrel_p2p.term.types import Atom, Pid
 
@@ -66,6 +68,22 @@ class Isolation:
             return self._with_classes(value, copy)
         except RecursionError:  # the codec takes deeper values than Python does
             return copy
+
+    def weighed(self, value: Any) -> tuple[Any, int]:
+        """The value, and about how many bytes it takes. The size of one that can't be sent is 0.
+
+        Only a ``dump`` of the program knows the size of its object, and it may consume that object. So such a value
+        is replaced by a copy.
+        """
+        try:
+            with Measurement() as measurement:
+                size = weigh(value)
+            if not measurement.has_skipped:
+                return value, size
+            data = self._codec.encode(value)
+            return self._with_classes(value, self._decode(data)), size + len(data)
+        except (EncodeError, DecodeError, RecursionError):
+            return value, 0
 
     def snapshot(self, value: Any) -> Any:
         """A copy that is only sent on. It shares what can't change, such as the bytes among the arguments of a cast.

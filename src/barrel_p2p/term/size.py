@@ -7,9 +7,8 @@ from functools import cache
 from typing import Any, Final
 
 from barrel_p2p.errors import EncodeError
-from barrel_p2p.term import classes
 from barrel_p2p.term.codec import MAX_DEPTH, Codec
-from barrel_p2p.term.measuring import Measurement, memory_of
+from barrel_p2p.term.measuring import Measurement
 
 IN_MEMORY: Final = 16  # times the encoding; ordinary terms take ten times as much at most, and an empty list 72
 
@@ -24,15 +23,6 @@ def weigh(term: Any) -> int:
         EncodeError: The term holds a fun in a format that no node reads any more.
     """
     return _codec.weigh(term)
-
-
-def weigh_message(message: Any) -> int:
-    """Weigh a message that waits for its receiver. An object with its own ``dump`` counts with its attributes."""
-    if not classes.own_loads:
-        return _codec.weigh(message)
-    with Measurement() as measurement:
-        size = _codec.weigh(message)
-    return size + sum(map(memory_of, measurement.skipped))
 
 
 def size_within(term: Any, around: int) -> int:
@@ -60,13 +50,13 @@ def is_shorter(request: Any, limit: int) -> bool:
             _codec_up_to(limit).encode(request)
         except EncodeError:
             return False
-    return not measurement.skipped
+    return not measurement.has_skipped
 
 
 def is_tiny(request: Any, limit: int) -> bool:
     """Whether a request ``fits`` into ``limit`` bytes. False if only a ``dump`` of the program could tell."""
     with Measurement(limit) as measurement:
-        return fits(request, limit) and not measurement.skipped
+        return fits(request, limit) and not measurement.has_skipped
 
 
 @cache

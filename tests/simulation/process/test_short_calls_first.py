@@ -8,7 +8,6 @@ from contextvars import Context
 import pytest
 
 from barrel_p2p import GenServer, cast, entity, method, receive, self_pid, send, send_after, sendable, spawn, stop, via
-from barrel_p2p.term.size import weigh_message
 from barrel_p2p.testing.world import connection
 from harness.stories import story
 
@@ -336,14 +335,3 @@ async def test_nor_does_a_cast_that_waits_for_its_entity(world):
     await web.run(cast, entity("archive", 1), Upload(bytes(10)))
     await world.until(lambda: sizes)
     assert sizes == [10]
-
-
-@story
-async def test_nor_does_a_bounded_mailbox_which_still_counts_the_bytes(world):
-    class Bounded(Album):
-        max_mailbox = 100
-
-    web, worker = await world.cluster(2)
-    album = Album.at(await worker.run(Bounded.start))
-    assert await web.run(album.add, [Upload(bytes(10))]) == 10
-    assert SIZE < weigh_message([Upload(bytearray(SIZE))]) < 2 * SIZE

@@ -24,7 +24,7 @@ from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import KILLED, is_word
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.servers.results import NOREPLY
-from barrel_p2p.term.size import weigh_message
+from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom, Pid
 
 REX: Final = Atom("rex")
@@ -57,7 +57,7 @@ class Rex(GenServer):
         if request[0] == "call":
             self._start(request, from_)
         elif request[0] == "block_call":
-            size = weigh_message(request)
+            size = weigh(request)
             if len(self._blocked) >= MAX_BLOCKED or (self._blocked and self._blocked_bytes + size > MAX_BLOCKED_BYTES):
                 return (BADRPC, (EXIT, SYSTEM_LIMIT))
             self._blocked.append((request, from_, size))

@@ -32,7 +32,7 @@ from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.machine import EARLY
 from barrel_p2p.support.reason_text import request_text
 from barrel_p2p.support.shown import Shown
-from barrel_p2p.term.size import weigh_message
+from barrel_p2p.term.size import weigh
 
 log = logging.getLogger("barrel_p2p.entities")
 
@@ -268,7 +268,7 @@ class LeftTimers:
 
     def _keep(self, key: Key, timer: Left) -> None:
         try:
-            size = TIMER_BYTES + weigh_message((key.term, timer.message))
+            size = TIMER_BYTES + weigh((key.term, timer.message))
         except EncodeError:  # a process of this node may take any value
             size = TIMER_BYTES
         if self._bytes + size > MAX_BYTES:

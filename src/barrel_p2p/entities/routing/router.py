@@ -30,7 +30,6 @@ from barrel_p2p.errors import (
     CallTimeout,
     ChannelOverflow,
     ConfigError,
-    EncodeError,
     Overloaded,
     StateUnavailable,
 )
@@ -50,7 +49,7 @@ from barrel_p2p.support.reason_text import reason_text, request_text
 from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.support.traces import outside_of_traces
 from barrel_p2p.support.waiting import raise_next_turn
-from barrel_p2p.term.size import weigh, weigh_message
+from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom, Pid
 
 log = logging.getLogger("barrel_p2p.entities")
@@ -261,10 +260,7 @@ class Router(Driver, Resolver):
 
     def send(self, kind: str, key: Key, sender: Process | None, message: Any, within: Within | None = None) -> None:
         """Send to an entity as soon as its pid is known. Raise ChannelOverflow if too much waits already."""
-        try:
-            size = weigh_message(message)
-        except EncodeError:  # a process of this node may take any value
-            size = 0
+        message, size = self._snapshots.weighed(message)
         if self._bytes + size > self._options.send_hard_limit:
             raise ChannelOverflow(
                 f"{self._bytes} bytes already wait for entities that don't run yet, so this message was not sent: let "
