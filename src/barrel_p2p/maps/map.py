@@ -452,8 +452,8 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             timeout: Seconds to wait. ``None`` waits for ever.
 
         Raises:
-            FlushError: No other member has the map open, a member has refused a write, or the time is up. The writes
-                stay in this copy. A refused write fails each ``flush`` until you replace or remove its key.
+            FlushError: No other member has the map open, those that answered have refused a write, or the time is up.
+                The writes stay in this copy. A refused write fails each ``flush`` until you replace or remove its key.
             MapClosed: The map is closed, or is closed meanwhile.
         """
         self._check_open()

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.errors import BarrelError, StreamError, StreamLost, StreamRefused, StreamReset
+from barrel_p2p.errors import BarrelError, NotConnected, StreamError, StreamLost, StreamRefused, StreamReset
 from barrel_p2p.net import tunnel_sockets
 from barrel_p2p.net.discovery.dns import HostResolver
 from barrel_p2p.net.quic_stream import SERVER_DOWN, ByteStream
@@ -169,7 +169,8 @@ class Ports:
         why = f"{error}. It may also be exposed only to other nodes" if isinstance(error, StreamRefused) else error
         text = f"a connection to {_shown(tag)} of {peer} was reset: {why}"
         if is_fault and not self._runtime.has_stopped:
-            self._warnings.log((tag, peer, type(error).__name__), text, extra={"peer": peer})
+            cause = error.reason if isinstance(error, NotConnected) else ""
+            self._warnings.log((tag, peer, type(error).__name__, cause), text, extra={"peer": peer})
         else:
             log.info("%s", text, extra={"peer": peer})
 
