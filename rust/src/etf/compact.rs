@@ -26,7 +26,7 @@ pub const ZONED: u8 = 142;
 pub const NEW_ZONE: u8 = 143;
 /// `n:8`, n keys, and a value for each. The keys are atoms or texts, and become the next shape.
 pub const NEW_MAP: u8 = 144;
-/// The same, but the first two of the n terms are a whole pair: `__struct__` and the name.
+/// Like `NEW_MAP`, but the first two of the n terms are a whole pair: `__struct__` and the name.
 pub const NEW_STRUCT: u8 = 145;
 /// A new or a known shape follows, without values. It stands for the list of its keys.
 pub const KEYS: u8 = 146;

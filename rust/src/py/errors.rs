@@ -10,7 +10,7 @@ pub fn error(py: Python<'_>, name: &str, message: impl Into<String>) -> PyErr {
     error_with(py, name, (message.into(),))
 }
 
-/// The same with any arguments.
+/// The exception `name` of `barrel_p2p.errors` with any arguments.
 pub fn error_with<'py>(py: Python<'py>, name: &str, args: impl PyCallArgs<'py>) -> PyErr {
     let class = py
         .import("barrel_p2p.errors")

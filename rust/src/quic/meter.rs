@@ -12,7 +12,7 @@ use std::sync::Arc;
 pub struct Meter(Arc<AtomicUsize>);
 
 impl Meter {
-    /// The same bytes, counted until the last reference to them is dropped.
+    /// Returns `bytes`, counted until the last reference to them is dropped.
     pub fn count(&self, bytes: Bytes, also: Option<&Meter>) -> Bytes {
         self.0.fetch_add(bytes.len(), Ordering::Relaxed);
         if let Some(also) = also {

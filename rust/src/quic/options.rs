@@ -42,9 +42,9 @@ options! {
     idle_timeout_ms = 60_000;
     /// A PING is sent after this long without a packet. It is at most a third of Erlang's tick interval.
     keep_alive_ms = 10_000;
-    /// The same for peers on this host, where a killed process must be noticed within a second.
+    /// The keep-alive for peers on this host, where a killed process must be noticed within a second.
     local_keep_alive_ms = 650;
-    /// The same if the kernel reports the end of a peer's process: see `platform::ClosedPorts`.
+    /// The keep-alive if the kernel reports the end of a peer's process: see `platform::ClosedPorts`.
     watched_keep_alive_ms = 10_000;
     /// 0: ask peers on this host for signs of life, even if the kernel can report their end.
     watch_ports = 1;
@@ -58,7 +58,7 @@ options! {
     stream_receive_window = super::credit::WINDOW;
     /// Unread bytes accepted on each connection, all streams together. Two unread lanes leave room for urgent messages.
     receive_window = 20 << 20;
-    /// The same before the distribution starts: more than one frame of an Erlang peer (64 KiB).
+    /// Unread bytes accepted before the distribution starts: more than one frame of an Erlang peer (64 KiB).
     unauthenticated_window = 256 << 10;
     /// Bytes read from a peer before the distribution starts. A full authentication takes less than 1 KiB.
     unauthenticated_bytes = 64 << 10;
@@ -82,9 +82,9 @@ options! {
     /// stream window (4 MiB). A stream is then never blocked before its first frame is acknowledged; Erlang's stack
     /// would break.
     send_window = 4 << 20;
-    /// The same for all user streams of a connection together. Without a share of their own, bulk would block messages.
+    /// The send window of all user streams of a connection. Without a share of their own, bulk would block messages.
     streams_send_window = 8 << 20;
-    /// The same for a peer on this host. More than the event loops take in a turn gains nothing there, and a message
+    /// That window for a peer on this host. More than the event loops take in a turn gains nothing there, and a message
     /// waits behind all of it.
     local_streams_send_window = 128 << 10;
     /// Writers of a user stream wait when this many bytes are queued on it.

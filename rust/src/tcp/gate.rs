@@ -11,7 +11,7 @@ use std::time::Instant;
 pub enum Verdict {
     /// The connection got this number.
     Accept(u64),
-    /// The same, and this other connection has lost its place.
+    /// The connection got a number, and this other connection has lost its place.
     AcceptInsteadOf(u64, u64),
     /// All places are taken, and nobody has to give way to this address.
     RefuseLoad,

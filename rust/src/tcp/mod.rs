@@ -155,7 +155,7 @@ impl Link {
         self.add(|outbox| write(outbox.main()))
     }
 
-    /// The same for frames that pass those of `push`.
+    /// Lets `write` append whole frames that pass those of `push`.
     pub fn push_ahead(&self, write: impl FnOnce(&mut Vec<u8>)) -> Pushed {
         self.add(|outbox| write(outbox.ahead()))
     }

@@ -240,7 +240,7 @@ pub fn call<'py, const N: usize>(function: &Any<'py>, arguments: [&Any<'py>; N])
     }
 }
 
-/// The same for a method. It makes no bound method either.
+/// Calls a method without a tuple of arguments, and without a bound method.
 #[inline]
 pub fn call_method<'py, const N: usize>(
     object: &Any<'py>,

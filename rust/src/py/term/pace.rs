@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 /// The work between two pauses while the event loop is idle. A message of another peer waits this long.
 const MIN_WORK: Duration = Duration::from_micros(150);
-/// The same while the event loop is busy. Python gives its own threads as much.
+/// The work between two pauses while the event loop is busy. Python gives its own threads as much.
 const MAX_WORK: Duration = Duration::from_millis(5);
 /// Long enough for a thread that waits for the interpreter to wake up and take it.
 const PAUSE: Duration = Duration::from_micros(50);

@@ -62,7 +62,7 @@ impl Codec {
         Ok(size)
     }
 
-    /// The same for a value that holds itself, or is very deep. A local message may be one. Each object counts once.
+    /// Weighs a value that holds itself, or is very deep. A local message may be one. Each object counts once.
     #[cold]
     fn memory_of_graph(
         &self,
@@ -173,7 +173,7 @@ impl Codec {
         })
     }
 
-    /// The same for a value that travels as a struct, or not at all.
+    /// The memory of a value without its parts, if it travels as a struct, or not at all.
     fn shallow_memory_of_value<'py>(
         &self,
         value: &Bound<'py, PyAny>,

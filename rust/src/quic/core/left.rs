@@ -79,7 +79,7 @@ impl LeftSockets {
             .map(Left::offer)
     }
 
-    /// The same when their connection is over.
+    /// The sockets of a connection that is over. Each is reported once.
     pub fn abandon(&mut self, endpoint: RawFd) -> impl Iterator<Item = RawFd> + '_ {
         self.of(endpoint)
             .filter(|left| left.state != State::Offered)

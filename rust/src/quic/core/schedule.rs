@@ -25,7 +25,7 @@ impl Schedule {
         }
     }
 
-    /// The same, and the connection gets its turn if it has something to report.
+    /// Touches a connection, which also gets its turn if it has something to report.
     pub fn mark(&mut self, connection: &mut Connection) {
         self.touch(connection);
         self.queue(connection);

@@ -82,7 +82,7 @@ impl<'py> Encoder<'_, 'py> {
         self.compact_from != usize::MAX && self.cost.open_keys == 0
     }
 
-    /// The same for a text, a constant or a map.
+    /// Whether a text, a constant or a map may be abbreviated here.
     #[inline]
     pub(super) fn abbreviates_all(&self) -> bool {
         self.out.len() >= self.compact_from && self.cost.open_keys == 0
