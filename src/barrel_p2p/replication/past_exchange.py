@@ -46,6 +46,7 @@ class _Peer(Struct):
     may_ask_until: float = -inf
     has: int | None = None  # its own checksum, or ours after we have answered it
     answered_in: tuple[int, int, int] | None = None  # the ``_situation`` after its last answer
+    is_down: bool = False
 
 
 class PastExchange:
@@ -56,7 +57,7 @@ class PastExchange:
         self._past = state.seen.past
         self._send = send
         # A node that stops leaves the view before it closes its replicas, so the first two outlast ``PeerDown``.
-        self._peers: dict[Atom, _Peer] = {}  # until the next ``peer_up``, or ``MAX_PEERS`` others have followed
+        self._peers: dict[Atom, _Peer] = {}  # until it is down and can't ask, or ``MAX_PEERS`` others have followed
         self._offers: dict[Atom, _Offer] = {}  # until the answer, or ``MAX_PEERS`` others have followed
         self._unasked: dict[Atom, _Offer] = {}  # those of the offers that wait, until their turn or ``peer_down``
         self._awaited: Atom | None = None
@@ -73,9 +74,17 @@ class PastExchange:
     def peer_down(self, peer: Atom, now: float) -> None:
         """Nobody waits for the peer any more, but its rows still count if they come."""
         self._unasked.pop(peer, None)
+        if peer in self._peers:
+            self._peers[peer].is_down = True
+        self._forget_departed(now)
         if self._awaited == peer:
             self._awaited = None
             self.ask(now)
+
+    def _forget_departed(self, now: float) -> None:
+        departed = [name for name, peer in self._peers.items() if peer.is_down and now >= peer.may_ask_until]
+        for name in departed:
+            del self._peers[name]
 
     # --- taking -------------------------------------------------------------------------------------------------------
 
