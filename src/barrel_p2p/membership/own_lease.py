@@ -8,9 +8,9 @@ is back among rivals, and its services then drop what may be stale::
 
     state      event                                  next state  rejoins
     HELD       a lease without a delivered heartbeat  ALONE or CONTESTED
-    ALONE      a member is heard                      HELD        if that member is older than the silence
+    ALONE      a member is heard                      HELD        if its run was known before the silence
     CONTESTED  a member is heard                      HELD        yes
-    CONTESTED  a tick ends a pause of a lease         WOKEN       yes
+    CONTESTED  a tick ends a pause of a lease         WOKEN       yes (no step if all members were lost before)
     WOKEN      a member is heard                      HELD        no
     WOKEN      a tick                                 CONTESTED   no
 
@@ -31,7 +31,7 @@ from barrel_p2p.term.types import Atom
 
 class LeaseState(Enum):
     HELD = auto()
-    """A member was heard after a heartbeat that is less than a lease old."""
+    """Less than a lease ago this node sent a heartbeat, and it has heard a member since."""
     ALONE = auto()
     """The lease has ended, and no rival was known then."""
     CONTESTED = auto()
@@ -62,7 +62,10 @@ class OwnLease:
         self.on_rejoin: list[Callable[[], None]] = []
 
     def ticked(self, now: float, *, beat: bool) -> None:
-        """Calls may be queued after a pause. So the node rejoins at once, and not when it hears a member."""
+        """Check the lease. ``beat`` says whether this tick sends a heartbeat.
+
+        Calls may be queued after a pause. So the node rejoins at once, and not when it hears a member.
+        """
         # A node that has lost all members has no queued calls of theirs, so it can wait until it hears one.
         was_isolated = self.state is not LeaseState.HELD and not self._table.has_other_members
         was_paused = now - self._beat_at >= self._lease_s
@@ -115,10 +118,11 @@ class OwnLease:
 
     def _is_older_than_silence(self, peer: Peer) -> bool:
         """Whether this run of a node was known when a member was last heard. A later run has taken over nothing."""
-        return peer.library is not None and peer.known_since <= self.heard_at
+        has_had_lease = peer.library is not None
+        return has_had_lease and peer.known_since <= self.heard_at
 
     def _rejoin(self, now: float) -> None:
-        self._beat_at = now
+        self._beat_at = now  # The next tick must not report the same pause.
         if self._erlang_beat_at is not None:
             self._erlang_beat_at = now
         for callback in self.on_rejoin:

@@ -10,7 +10,7 @@ nodes with ``Feature.STREAM_RECEIPTS`` add two receipts:
 - The accepting node begins its half with the byte ``ACCEPTED``.
 - A node that stops reading without an error sends the code ``RECEIPT`` plus the number of bytes that have arrived.
 
-``stream_states.py`` has the states of both halves.
+Our half is *settled* once the peer can't change its outcome. ``stream_states.py`` has the states of both halves.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class ByteStream:
 
     1. ``_buffered`` is the size of ``_buffer``, and at most ``_received``.
     2. Once ``_stop_code`` is set, the buffer stays empty, and ``_read_error`` is set. The peer's half is then stopped
-       as soon as it is accepted. Before, QUIC would drop the acceptance or the refusal.
+       as soon as it is accepted. An earlier stop would make QUIC drop the acceptance or the refusal.
     3. ``_write_error`` is None until our half is settled. It is then set, unless QUIC has acknowledged the end.
     4. Our half is ``ACKNOWLEDGED`` only while the peer's half is ``UNACCEPTED``.
     5. Neither error is replaced, except by the program's own reset.
@@ -106,7 +106,7 @@ class ByteStream:
         self._buffer: list[bytes | memoryview] = []  # taken from the extension, but not yet by the program
         self._buffered = 0
         self._loan: object = None  # see ``keep_rest``
-        self._read_ahead = 1  # QUIC shows an end or a reset only to a reader
+        self._read_ahead = 1  # bytes to fetch unasked; at least 1, as QUIC shows an end only on a read
         self._read_error: StreamError | None = None  # what a read raises after the buffer
         self._stop_code: int | None = None  # the program reads no more
         self._reader: Waiter | None = None  # It resumes its task in the turn in which the packet arrives.
@@ -347,8 +347,8 @@ class ByteStream:
         self._read_ahead = WINDOW
         self._update()
         # Without receipts, a handler that has read the request and returned looks like one that has missed bytes.
-        has_returned = type(error) is StreamStopped and not (error.code or self._has_receipts or self._congested)
-        if has_returned and not isinstance(self._read_error, StreamReset):
+        has_read_all = type(error) is StreamStopped and not (error.code or self._has_receipts or self._congested)
+        if has_read_all and not isinstance(self._read_error, StreamReset):
             return
         if isinstance(error, StreamClosed):  # the program has reset the stream itself
             return
@@ -394,6 +394,7 @@ class ByteStream:
     # --- reports of the connection ----------------------------------------------------------------------------------
 
     def readable(self) -> None:
+        """A woken reader fetches for itself. So an update is due only without one, or if the stream is ending."""
         if not self._wake_reader() or self._outbound is not _WRITING or self._read_error:
             self._update()
 
@@ -402,6 +403,7 @@ class ByteStream:
         self._wake_writers()
 
     def finished(self) -> None:
+        """QUIC has acknowledged the end of our half."""
         self._update()  # a refusal may have come in the same packet
         self._step(Event.ACKNOWLEDGED)
         if self._inbound is not _UNACCEPTED:
@@ -480,7 +482,7 @@ class ByteStream:
             pass
         if self._stop_code is not None:
             self._fetch(1 if self._stop_code else WINDOW)  # a receipt also counts unread bytes
-        elif self._buffered >= self._read_ahead == WINDOW:
+        elif self._buffered >= self._read_ahead == WINDOW:  # ``deliver`` waits, and the peer has filled its window
             self.stop(0)
         if self._stop_code is not None and self._inbound is Inbound.OPEN:
             self._step(Event.INPUT_ENDED)

@@ -1,7 +1,7 @@
 """The caller's side of an atomic call: it gives the call an id, and retries it until it knows the outcome.
 
-The entity stores the reply under that id, so that a retry gets the reply and doesn't take effect again. These terms
-say for how long the reply is stored:
+The called entity, or *key*, stores the reply under that id, so that a retry gets the reply and doesn't take effect
+again. An *external* id may be used again after its caller has ended. These terms say for how long the reply is stored:
 
 - A *pin* keeps it for a time, ``pinned_s``, which outlasts all retries of the caller.
 - A *ticket* stands for one caller, because several may share an external id. A caller that has its reply acknowledges
@@ -11,7 +11,10 @@ say for how long the reply is stored:
 - A *hold* keeps the reply for such a run, however late that is repeated. The run's entity stores its holds, and
   releases them later (``holds``).
 - A *guard* is the time for which a reply stays after that release. A replaced process may still be in the same run.
-  Each attempt checks the claim of its process, so it can't arrive later than the guard.
+  Each attempt first checks that its process still owns its entity, and times out before the guard ends.
+
+A call with the program's own id gives up its hold if its key is full (``RETRY_WITHOUT_HOLD``). Its reply is then
+acknowledged at once, as outside a run.
 
 Invariant: while an attempt of a call can still arrive, the key has the reply of any attempt that has taken effect. An
 earlier attempt can't arrive after an acknowledgement: it was ahead in the same mailbox, or its process has lost its
@@ -181,7 +184,7 @@ class AtomicCalls:
         )
 
     def _join(self, call: _Call, run: Run) -> None:
-        """Make a call part of a run. Its ticket is the same in each attempt of the run, and differs for other runs."""
+        """Make a call part of a run. Its ticket is the same whenever that run is repeated, and differs for others."""
         header = call.header
         call.run = run
         header.is_first = run.is_first
@@ -194,8 +197,8 @@ class AtomicCalls:
         if not header.is_external:
             header.ticket = b""
             return
-        if is_derived or (_is_key(call.given) and call.given in run.keys):
-            # The id belongs to this run anyway. Stored holds have this form of the ticket.
+        if is_derived or (_is_idempotency_key(call.given) and call.given in run.keys):
+            # The id is unique to this run, so the ticket needs no id of the run. Stored holds depend on this formula.
             header.ticket = digest(((run.entity.kind, run.row()), header.id))
         else:
             header.ticket = digest((run.scope(), header.id))
@@ -205,9 +208,11 @@ class AtomicCalls:
         run.holds[call.hold] = None
 
     def _is_derived(self, given: Any, run: Run) -> bool:
-        """Whether an id contains ``self.request_id``. Such an id has its call as its scope, as in 0.3.0."""
+        """Whether an id contains ``self.request_id``. It is then unique only within that call, as in 0.3.0."""
         own = run.request_id
-        if own is None or _is_key(given) or not (given == own or (isinstance(given, tuple) and own in given)):
+        if own is None or _is_idempotency_key(given):
+            return False
+        if not (given == own or (isinstance(given, tuple) and own in given)):
             return False
         text = "%s derives an id from self.request_id, which holds only within that call: use idempotency_key()"
         self._once.warning(text, run.entity.activity, cause=run.entity.kind)
@@ -259,7 +264,7 @@ class AtomicCalls:
             header.step = call.run.count_kept()
         if call.hold is not None:
             header.pinned_s = max(header.pinned_s, HOLD_S)
-            header.step -= 1  # The run has counted this call already.
+            header.step -= 1  # The step counts the run's other replies, but ``run.holds`` has this one too.
         request = ATOMIC, (wire.encode_header(header), call.given), call.request
         reply = await gen_call(GEN_CALL, call.to, request, timeout, self._runtime, call.names)
         self._acks.remove(address, header.acknowledged)
@@ -283,7 +288,8 @@ class AtomicCalls:
             run.reply_bytes[call.hold] = size  # The run releases its holds when it has ended for good.
         elif run is not None and run.is_open and not call.header.is_external:
             run.pinned.append(PinnedCall(call.to, call.ticket, size))  # The run acknowledges these at its end.
-        elif call.hold is None or (run is not None and run.is_stored):  # A run that has failed still needs its hold.
+        elif call.hold is None or (run is not None and run.is_stored):
+            # No open run needs the reply. A run that has failed is repeated, so its hold stays.
             self._acks.add(call.to, call.ticket, size)
 
 
@@ -299,7 +305,7 @@ def _judge(call: _Call, error: CallError, attempt: int, *, has_time: bool) -> _V
         return _Verdict.RETRY
     if _fills_key_alone(call):
         return _Verdict.GIVE_UP
-    return _Verdict.RETRY if _is_key(call.given) else _Verdict.RETRY_WITHOUT_HOLD
+    return _Verdict.RETRY if _is_idempotency_key(call.given) else _Verdict.RETRY_WITHOUT_HOLD
 
 
 def _fills_key_alone(call: _Call) -> bool:
@@ -307,7 +313,7 @@ def _fills_key_alone(call: _Call) -> bool:
     run = call.run
     if run is None:
         return False
-    if call.hold is not None and _is_key(call.given):
+    if call.hold is not None and _is_idempotency_key(call.given):
         target = call.hold.kind, call.hold.row
         sizes = [size for hold, size in run.reply_bytes.items() if (hold.kind, hold.row) == target]
     elif not call.header.is_external:
@@ -317,7 +323,7 @@ def _fills_key_alone(call: _Call) -> bool:
     return not replies.leave_room(sizes, call.header)
 
 
-def _is_key(given: Any) -> bool:
+def _is_idempotency_key(given: Any) -> bool:
     return isinstance(given, str) and given.startswith(KEY_PREFIX)
 
 
