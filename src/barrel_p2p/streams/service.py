@@ -95,7 +95,7 @@ class _Run:
         self.runtime: Final = kernel.runtime
         self.local: Final = LocalStreams(kernel.options.max_streams, kernel.options.max_unread_bytes)
         self.ports: Final = Ports(kernel)
-        self.writers: Final = Writers(kernel.runtime.time_slice)
+        self.writers: Final = Writers(self.runtime.time_slice, self.runtime.now, kernel.options.lease_ms / 1000)
         self.runtime.on_stopped[self._close] = None
         if self.runtime.has_stopped:
             self._close()

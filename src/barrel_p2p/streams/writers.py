@@ -4,12 +4,16 @@ Tasks that share a stream may write a header and then its body. So the writes th
 which lasts until the task ends or waits for something else. A task that gives way within its burst keeps each stream
 that it wrote last. Later writers of such a stream queue behind it, and so does ``close``.
 
+An endless feed would keep them waiting for ever. So a burst also ends after the node's lease. Writes that never gave
+way couldn't stay together for longer either, because their node would count as dead.
+
 A task is known by its ``id`` here, because a stream must not keep its last writer alive.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 
 from msgspec import Struct, field
@@ -28,6 +32,7 @@ class WriteQueue(Struct, eq=False):
 
 
 class _Burst(Struct):
+    deadline: float
     is_suspended: bool = True  # Its task is about to continue.
     queues: dict[WriteQueue, None] = field(default_factory=dict)  # Tasks wait in these for the end of the burst.
 
@@ -39,13 +44,17 @@ class Writers:
         bursts: Those that have been interrupted, by task. Each ends one step after its last interruption.
     """
 
-    def __init__(self, time_slice: TimeSlice) -> None:
+    def __init__(self, time_slice: TimeSlice, now: Callable[[], float], lease_s: float) -> None:
         self._time_slice = time_slice
+        self._now = now
+        self._lease_s = lease_s
         self.bursts: dict[int, _Burst] = {}
 
     async def take_turn(self, queue: WriteQueue, *, give_way: bool = False) -> None:
         """Return once the current task may write to a stream. With ``give_way``, the event loop turns before."""
         task = id(asyncio.current_task())
+        if give_way and task in self.bursts and self._now() >= self.bursts[task].deadline:
+            self._hand_over(task)
         must_queue = queue.writer != task and queue.writer in self.bursts
         if not (must_queue or give_way):
             return
@@ -64,15 +73,17 @@ class Writers:
                 self._time_slice.after_step(partial(self._end_burst, task))
 
     def _give_turn(self, queue: WriteQueue, task: int) -> None:
-        burst = self.bursts.setdefault(task, _Burst())
+        burst = self.bursts.setdefault(task, _Burst(self._now() + self._lease_s))
         burst.is_suspended = True
         burst.queues[queue] = None
         queue.writer = task
 
     def _end_burst(self, task: int) -> None:
         """The step of a task has ended. Let the next tasks write, unless it has only given way again."""
-        if task not in self.bursts or self.bursts[task].is_suspended:
-            return
+        if task in self.bursts and not self.bursts[task].is_suspended:
+            self._hand_over(task)
+
+    def _hand_over(self, task: int) -> None:
         for queue in self.bursts.pop(task).queues:
             for successor, turn in queue.waiting.items():
                 if not turn.cancelled():

@@ -3,10 +3,12 @@
 import asyncio
 import random
 from contextlib import suppress
+from itertools import count
 
 import anyio
+import pytest
 
-from barrel_p2p import StreamError, StreamStopped
+from barrel_p2p import StreamClosed, StreamError, StreamStopped
 from harness.internals import AWAITS_PER_SLICE, shorten_time_slice
 
 ROUNDS = 2 * AWAITS_PER_SLICE + 1  # in one turn of the event loop, which may take two time slices
@@ -163,6 +165,30 @@ async def test_a_feed_holds_up_no_stream_of_other_tasks(cluster):
     assert await other.read() == b"hello"
     feeding.cancel()
     busy.reset()
+
+
+@pytest.mark.parametrize("is_shared", [True, False], ids=["its own stream", "a stream that it wrote before"])
+async def test_an_endless_feed_holds_up_other_tasks_for_a_lease_at_most(cluster, is_shared):
+    async def count_notes(stream):
+        await stream.write(b"%d" % (await stream.read()).count(b"!"))
+
+    async def feed():
+        await notes.write(b".")
+        with suppress(StreamClosed):
+            while True:
+                await rows.write(b".")
+
+    rows = await stream_to(cluster, count_notes)
+    notes = rows if is_shared else await rows._runtime.node.streams.open("tag", rows.peer)
+    turns = count()
+    rows._writers._now = lambda: next(turns)  # A lease passes within a few interruptions.
+    feeding = asyncio.create_task(feed())
+    await asyncio.sleep(0)
+    await notes.write(b"!")
+    await notes.close()
+    assert await notes.read() == b"1"
+    await rows.close()
+    await feeding
 
 
 async def test_a_handler_that_returns_lets_the_burst_of_its_task_end(cluster):
