@@ -180,4 +180,5 @@ class ErlangDisconnects(PeerListener, NodeService):
 
 
 def _is_erlang(channel: Channel) -> bool:
-    return not channel.is_python and not channel.is_c_node
+    """A hidden node is left alone. ``erlang:nodes/0`` never lists it, so its channels would all seem dead."""
+    return channel.is_published and not channel.is_python and not channel.is_c_node

@@ -15,7 +15,7 @@ is back among rivals, and its services then drop what may be stale::
     WOKEN      a tick                                 CONTESTED   no
 
 Erlang nodes give every member a lease of their own, which is shorter by default. A node in the state HELD also rejoins
-if it has let that lease run out.
+if it has let that lease run out, and is the only Python member. Other Python members renew that lease for it.
 """
 
 from __future__ import annotations
@@ -97,7 +97,7 @@ class OwnLease:
         """This node renews its lease at its Erlang neighbours."""
         has_lapsed = self._erlang_beat_at is not None and now - self._erlang_beat_at >= TTL_MS / 1000
         self._erlang_beat_at = now
-        if has_lapsed:
+        if has_lapsed and not self._has_python_peer():
             self._expire(now)
             if self.state is LeaseState.HELD:  # Otherwise its own lease has ended too, and that is reported.
                 self._rejoin(now)
@@ -111,6 +111,9 @@ class OwnLease:
         if self.state is LeaseState.HELD and now - self._delivered_at >= self._lease_s:
             has_rival = any(self._is_rival(peer) for peer in self._table)
             self.state = LeaseState.CONTESTED if has_rival else LeaseState.ALONE
+
+    def _has_python_peer(self) -> bool:
+        return any(peer.is_member and not peer.runs_erlang for peer in self._table)
 
     def _is_rival(self, peer: Peer) -> bool:
         has_ended = peer.has_exited or peer.was_killed

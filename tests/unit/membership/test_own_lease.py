@@ -80,3 +80,15 @@ def test_a_pause_beyond_the_lease_at_erlang_nodes_is_reported_once(events, rejoi
     for event, now in [("erlang", 0), *events]:
         handlers[event](now)
     assert len(rejoined) == rejoins
+
+
+@pytest.mark.parametrize(("is_client", "rejoins"), [(False, 0), (True, 1)])
+def test_another_python_member_renews_the_lease_at_erlang_nodes(is_client, rejoins):
+    erlang = Peer(Atom("erl@host"), False, "erlang", 1, None, State.ALIVE)
+    python = Peer(PEER, is_client, "python", 1, 1, State.ALIVE)
+    lease = OwnLease(Table({peer.name: peer for peer in (erlang, python)}), LEASE_S, 0)
+    rejoined = []
+    lease.on_rejoin.append(lambda: rejoined.append(lease.state))
+    lease.beat_for_erlang(0)
+    lease.beat_for_erlang(7)
+    assert len(rejoined) == rejoins
