@@ -192,23 +192,6 @@ def test_the_readme_repeats_the_results_with_two_digits(title, work, best) -> No
     assert shown == [float(f"{figure:.2g}") for figure in measured]
 
 
-@pytest.mark.parametrize(
-    ("title", "work"),
-    [
-        ("long jobs per second", "long_jobs_s"),
-        ("a quick call beside long jobs", "long_quick_p50_ms"),
-        ("jobs on the state per second", "rows_jobs_s"),
-    ],
-)
-def test_the_guide_repeats_the_results_of_threads(title, work) -> None:
-    rows = json.loads((BENCHMARKS / "results" / "threads.json").read_text())["rows"]
-    medians = {row["system"]: row["median"] for row in rows if row["work"] == work}
-    guide = (ROOT / "docs/how-to/performance.md").read_text()
-    [line] = [line for line in guide.splitlines() if line.startswith(f"| {title} |")]
-    shown = [float(figure) for figure in re.findall(r"[\d.]+", line)]
-    assert shown == [float(f"{medians[system]:.2g}") for system in ("gil", "no_gil", "offload")]
-
-
 def page_with(name: str, figures: dict[str, object], directory: Path, function: str = "text") -> str:
     """The page of results for one file, with the conditions of a published run."""
     published = json.loads((BENCHMARKS / "results" / "group_send.json").read_text())

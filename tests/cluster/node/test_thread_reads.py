@@ -190,7 +190,7 @@ def test_each_method_for_any_thread_has_a_row():
     """The decorator ``loop_only`` leaves exactly these public methods without its check."""
     unchecked = set()
     for path in LIBRARY.rglob("*.py"):
-        for name in re.findall(r"^@loop_only\(.*\)\nclass (\w+)", path.read_text(), re.MULTILINE):
+        for name in re.findall(r"^@loop_only\(.*\)\n(?:@.*\n)*class (\w+)", path.read_text(), re.MULTILINE):
             module = ".".join(path.relative_to(LIBRARY.parent).with_suffix("").parts)
             members = vars(getattr(importlib.import_module(module), name))
             public = [member for key, member in members.items() if key[0] != "_" and inspect.isfunction(member)]
