@@ -24,7 +24,9 @@ FILES: dict[str, dict[str, str]] = {
     "cluster/groups/test_groups.py": {},
     "cluster/maps/test_maps.py": {},
     "cluster/maps/test_maps_kept.py": {},
-    "cluster/node/test_thread_reads.py": {},
+    "cluster/node/test_thread_reads.py": {
+        "test_each_method_for_any_thread_has_a_row": "It searches the library's source for a decorator.",
+    },
     "cluster/node/test_turns.py": {},
     "cluster/process/test_call_order.py": {},
     "cluster/process/test_exiting_names.py": {},
