@@ -92,7 +92,10 @@ class UserLocks:
         key = term_key(lock)
         asked: set[Atom] = set()
         try:
-            is_set = await self._ask_all(lock, nodes, asked)
+            if nodes is None:
+                is_set = await self._ask_cluster(lock, asked)
+            else:
+                is_set = await self._ask_all(lock, lambda: set(nodes), asked)
             self._own_locks()  # The process may have ended meanwhile.
             if is_set:
                 locks.setdefault(key, set()).update(asked)
@@ -101,22 +104,30 @@ class UserLocks:
         await self.wait(undone)
         return is_set
 
-    async def _ask_all(self, lock: LockId, nodes: list[Atom] | None, asked: set[Atom]) -> bool:
+    async def _ask_cluster(self, lock: LockId, asked: set[Atom]) -> bool:
+        """A client that loses its last neighbour may miss members. So it finds another one, and asks all again."""
+        isolation = self._joining.isolation
+        while True:
+            await isolation.ended()
+            losses = isolation.count
+            if not await self._ask_all(lock, self._all_nodes, asked):
+                return False
+            if isolation.count == losses:
+                return True
+
+    async def _ask_all(self, lock: LockId, required: Callable[[], set[Atom]], asked: set[Atom]) -> bool:
         """Ask the last node first, so that rivals meet there.
 
         Members that appear meanwhile are asked too. A node is ready before it knows all members, and its contact may be
         younger than a rival's lock.
         """
-
-        def unasked() -> list[Atom]:
-            required = self._all_nodes() if nodes is None else set(nodes)
-            return sorted(required - asked)
-
-        batch = unasked()[-1:]
+        passed: set[Atom] = set()
+        batch = sorted(required())[-1:]
         while batch:
             if not await self._ask(lock, batch, asked):
                 return False
-            batch = unasked()
+            passed.update(batch)
+            batch = sorted(required() - passed)
         return True
 
     async def _ask(self, lock: LockId, nodes: list[Atom], asked: set[Atom]) -> bool:

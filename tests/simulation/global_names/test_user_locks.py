@@ -108,6 +108,32 @@ async def test_a_starting_node_respects_a_lock_that_is_older_than_its_contact(wo
 
 
 @story
+async def test_a_client_that_has_lost_its_neighbours_respects_the_lock_of_a_member_that_it_has_never_met(world):
+    contact = await world.start("contact")
+    client = await world.client(contact_nodes=[contact.name])
+    await contact.stop()
+    successor = await world.start("successor")
+    await holder_on(successor)
+    attempt = asyncio.create_task(is_free(client))
+    world.cut(client, contact)  # until the contact has joined: before that, it is a cluster of its own
+    await contact.start(contact_nodes=[successor.name])
+    await world.until(lambda: contact.node.ready)
+    world.heal()
+    assert not await attempt
+
+
+@story
+async def test_a_client_without_a_cluster_waits_for_it_only_once(world):
+    contact = await world.start("contact")
+    client = await world.client(contact_nodes=[contact.name])
+    await contact.stop()
+    async with asyncio.timeout(11):
+        assert await is_free(client)
+    async with asyncio.timeout(1):
+        assert await is_free(client)
+
+
+@story
 async def test_a_hung_member_delays_a_lock_for_its_lease_and_keeps_nothing(world):
     one, _, hung = await world.cluster(3)
     hung.block(30)
