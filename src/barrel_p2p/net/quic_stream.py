@@ -73,6 +73,18 @@ class RawStream(Protocol):
 class ByteStream:
     """A stream as its connection sees it. Users get a ``streams.stream.Stream``.
 
+    The program ends a stream in one of these ways. Only ``wait_delivered`` and ``deliver`` wait.
+
+    ===========  ==========================================  ====================================================
+    method       our half                                    the peer's half
+    ===========  ==========================================  ====================================================
+    ``finish``   ends after its queued data                  stays open
+    ``cut``      likewise, but the peer then reads an error  stays open
+    ``stop``     stays open                                  is dropped
+    ``reset``    ends at once, and its queue is dropped      is dropped
+    ``deliver``  as for ``finish``                           is buffered, and stopped once it fills its window
+    ===========  ==========================================  ====================================================
+
     Invariants:
 
     1. ``_buffered`` is the size of ``_buffer``, and at most ``_received``.
@@ -90,7 +102,7 @@ class ByteStream:
     # A node may hold tens of thousands of idle streams. So these have no dict, no deque, and no event until one waits.
     __slots__ = (
         "_buffer", "_buffered", "_changed", "_congested", "_has_receipts", "_has_reported_loss", "_inbound", "_loan",
-        "_native", "_outbound", "_read_ahead", "_read_error", "_reader", "_received", "_stop_code", "_unbroken",
+        "_native", "_outbound", "_read_ahead", "_read_error", "_read_this_turn", "_reader", "_received", "_stop_code",
         "_write_error", "_written", "id", "on_end", "peer",
     )  # fmt: skip
 
@@ -110,7 +122,7 @@ class ByteStream:
         self._read_error: StreamError | None = None  # what a read raises after the buffer
         self._stop_code: int | None = None  # the program reads no more
         self._reader: Waiter | None = None  # It resumes its task in the turn in which the packet arrives.
-        self._unbroken = 0  # bytes read since other tasks could run
+        self._read_this_turn = 0  # bytes since other tasks could run
         # Our half:
         self._outbound = Outbound.OPEN
         self._written = 0
@@ -187,8 +199,8 @@ class ByteStream:
     async def _fill(self, most: int, least: int) -> None:
         """Wait until the buffer has ``least`` bytes, or all that will come. Fetch no more than ``most``."""
         while True:
-            if self._unbroken >= TURN_BYTES:
-                self._unbroken = 0
+            if self._read_this_turn >= TURN_BYTES:
+                self._read_this_turn = 0
                 await asyncio.sleep(0)
             if self._reader is not None and not self._reader.done():
                 raise StreamError("another task is reading this stream: only one may, or the bytes would get mixed up")
@@ -203,7 +215,7 @@ class ByteStream:
             if self._inbound is _ENDED:
                 return
             if not has_more:
-                self._unbroken = 0
+                self._read_this_turn = 0
                 self._reader = Waiter(asyncio.get_running_loop())
                 await self._reader
 
@@ -326,7 +338,7 @@ class ByteStream:
         self._read_ahead = max(self._read_ahead, READ_SIZE)
         self._update()
 
-    async def acknowledged(self) -> None:
+    async def wait_delivered(self) -> None:
         """Wait until our half is delivered, or the peer takes no more. Raises the reason if bytes are missing."""
         await self._wait_until(self._is_settled)
         self._raise_loss()
@@ -342,23 +354,29 @@ class ByteStream:
 
         A peer that has filled its window may wait for us before it reads on. So we then stop its half.
         """
-        error = self._write_error
+        earlier_error = self._write_error
         self.finish()
         self._read_ahead = WINDOW
         self._update()
-        # Without receipts, a handler that has read the request and returned looks like one that has missed bytes.
-        has_read_all = type(error) is StreamStopped and not (error.code or self._has_receipts or self._congested)
-        if has_read_all and not isinstance(self._read_error, StreamReset):
-            return
-        if isinstance(error, StreamClosed):  # the program has reset the stream itself
+        is_own_reset = isinstance(earlier_error, StreamClosed)
+        if is_own_reset or self._may_have_read_all(earlier_error):
             return
         await self._wait_until(self._is_settled)
         if not self._has_reported_loss:
             self._raise_loss()
 
+    def _may_have_read_all(self, error: StreamError | None) -> bool:
+        """Whether a peer without receipts has stopped our half as a handler does that has read its request.
+
+        One that has missed bytes looks the same. So only a code, a reset or a long queue counts as a loss.
+        """
+        if self._has_receipts or type(error) is not StreamStopped:
+            return False
+        return not (error.code or self._congested or isinstance(self._read_error, StreamReset))
+
     def reset(self, code: int) -> None:
         """End both halves at once, and drop their data."""
-        if Event.RESET in OUTBOUND[self._outbound]:
+        if self._outbound not in (Outbound.DELIVERED, Outbound.RESET):
             self._step(Event.RESET)
             self._write_error = StreamClosed("this side has reset the stream")
             self._native.reset(code)
@@ -366,7 +384,7 @@ class ByteStream:
             self._step(Event.INPUT_ENDED)
             self._read_error = StreamClosed("this side has reset the stream")
             self._native.stop(code)
-        self.stop(code)
+        self.stop(code)  # drops the buffer
         self.readable()
 
     @property
@@ -387,6 +405,7 @@ class ByteStream:
         return self._outbound in SETTLED
 
     def _end_writing(self, error: StreamError, *, is_whole: bool = False) -> None:
+        """The peer or the connection has ended our half. ``is_whole``: none of the written bytes is missing."""
         if not self._is_settled():
             self._write_error = error
             self._step(Event.ENDED_WHOLE if is_whole else Event.ENDED_SHORT)
@@ -411,6 +430,7 @@ class ByteStream:
         self._update()
 
     def stopped(self, code: int) -> None:
+        """The peer takes no more of our half. Only a receipt says how many bytes have arrived."""
         arrived = 0
         if self._has_receipts and RECEIPT <= code <= RECEIPT + self._written:
             arrived, code = code - RECEIPT, 0
@@ -438,7 +458,7 @@ class ByteStream:
             self._step(Event.ACCEPTED)
             self._wake_writers()
         self._received += len(data)
-        self._unbroken += len(data)
+        self._read_this_turn += len(data)
         if data and self._stop_code is None:
             self._buffer.append(data)
             self._buffered += len(data)
@@ -464,7 +484,8 @@ class ByteStream:
 
     def lost(self, why: str) -> None:
         error = StreamLost(f"the connection of this stream to {self.peer} ended: {why}")
-        self._end_writing(error, is_whole=not self._written and self._inbound is not _UNACCEPTED)
+        had_nothing_to_lose = not self._written and self._inbound is not _UNACCEPTED
+        self._end_writing(error, is_whole=had_nothing_to_lose)
         if self._inbound is not _ENDED:
             self._step(Event.INPUT_ENDED)
             self._read_error = self._read_error or error
@@ -478,20 +499,34 @@ class ByteStream:
 
     def _update(self) -> None:
         """Do what follows from a change: read ahead, stop the peer, wake the writers, and free an ended stream."""
-        while self._stop_code is None and self._fetch(self._read_ahead - self._buffered):
-            pass
+        if self._stop_code is None:
+            self._fetch_ahead()
         if self._stop_code is not None:
-            self._fetch(1 if self._stop_code else WINDOW)  # a receipt also counts unread bytes
-        elif self._buffered >= self._read_ahead == WINDOW:  # ``deliver`` waits, and the peer has filled its window
-            self.stop(0)
-        if self._stop_code is not None and self._inbound is Inbound.OPEN:
-            self._step(Event.INPUT_ENDED)
-            self._native.stop(self._stop_code or (RECEIPT + self._received if self._has_receipts else 0))
+            self._stop_peer(self._stop_code)
         if not self._buffer:
             self._loan = None
         self._wake_writers()
         while self.on_end and self.has_ended:
             self.on_end.pop()()
+
+    def _fetch_ahead(self) -> None:
+        while self._fetch(self._read_ahead - self._buffered):
+            pass
+        is_delivering = self._read_ahead == WINDOW
+        if is_delivering and self._buffered >= WINDOW:  # The peer may wait for room before it reads our half.
+            self.stop(0)
+
+    def _stop_peer(self, code: int) -> None:
+        """Tell the peer that the program reads no more, as soon as the peer has accepted the stream."""
+        is_orderly = code == 0
+        # A receipt also counts the unread bytes. Otherwise one byte shows whether the peer has accepted or ended.
+        self._fetch(WINDOW if is_orderly else 1)
+        if self._inbound is not Inbound.OPEN:
+            return
+        if is_orderly and self._has_receipts:
+            code = RECEIPT + self._received
+        self._step(Event.INPUT_ENDED)
+        self._native.stop(code)
 
 
 def _refused() -> StreamRefused:

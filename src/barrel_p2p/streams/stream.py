@@ -220,7 +220,7 @@ class Stream:
         """
         await self._writers.take_turn(self._queue)
         self._bytes.finish()
-        await self._bytes.acknowledged()
+        await self._bytes.wait_delivered()
 
     def reset(self, code: int = 0) -> None:
         """Abort both directions. The peer's reads raise ``StreamReset``. Idempotent.

@@ -88,7 +88,7 @@ async def _copy_to_socket(stream: ByteStream, socket: Socket) -> bool:
 async def _await_delivery(stream: ByteStream) -> None:
     """Wait for the end of our half. Raise what has broken it, even if no byte is missing so far."""
     with suppress(StreamError):
-        await stream.acknowledged()
+        await stream.wait_delivered()
     error = stream.write_error
     # Without a code, the peer's program has only closed its end. The system then resets a socket that sends more.
     is_only_closed = isinstance(error, StreamStopped) and error.code == 0

@@ -70,7 +70,7 @@ async def server_with(budget):
 async def upload(writer, size):
     await writer.write(DATA[:size])
     writer.finish()
-    await writer.acknowledged()
+    await writer.wait_delivered()
 
 
 async def expect(reader, size):

@@ -132,7 +132,7 @@ def test_streams_and_messages_over_a_path_that_drops_doubles_and_reorders() -> N
             async def pour(stream: ByteStream) -> None:
                 await stream.write(b"\x01t" + sent)
                 stream.finish()
-                await stream.acknowledged()
+                await stream.wait_delivered()
 
             pouring = [asyncio.create_task(pour(stream)) for stream in streams]
             for number in range(200):
