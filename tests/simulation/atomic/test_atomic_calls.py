@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import pytest
 
 from barrel_p2p import CallError, CallTimeout, Entity, Refused, Stop, call, entity, method, self_pid, send_after
-from barrel_p2p.entities.atomic import caller, replies
+from barrel_p2p.entities.atomic import caller, outgoing, replies
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.record import decode
 from barrel_p2p.errors import NodeDown, StaleEpoch
@@ -536,7 +536,7 @@ async def test_a_caller_keeps_its_reply_when_another_one_with_its_id_is_done(wor
     may_repeat = True
     assert await waiting == Receipt(1)
     if restarts:  # An acknowledgement that no write has followed ends with its process.
-        await asyncio.sleep(60 + caller.MARGIN_S)
+        await asyncio.sleep(60 + outgoing.MARGIN_S)
     await other.run(Account.ref("ann", request_id="next").add, 0)
     assert len((await record_of(owner, "ann")).replies) == 2
 

@@ -15,7 +15,8 @@ from barrel_p2p._native import Waiter
 from barrel_p2p.cluster.placement.rendezvous import partition
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.acks import Acks
-from barrel_p2p.entities.atomic.caller import NOT_RUNNING, AtomicCalls
+from barrel_p2p.entities.atomic.caller import AtomicCalls
+from barrel_p2p.entities.atomic.verdicts import NOT_RUNNING
 from barrel_p2p.entities.keys import Key, id_of, log_fields
 from barrel_p2p.entities.overload.limiter import FREE_CALLS, Limiter
 from barrel_p2p.entities.routing import routes

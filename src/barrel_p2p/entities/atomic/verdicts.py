@@ -1,0 +1,111 @@
+"""Decides what follows a failed attempt of an atomic call, and words the error that its program gets."""
+
+from __future__ import annotations
+
+import re
+from enum import Enum, auto
+from typing import Final
+
+from barrel_p2p.entities.atomic import replies, wire
+from barrel_p2p.entities.atomic.outgoing import AtomicCall
+from barrel_p2p.entities.atomic.wire import NOT_ATOMIC, RETRY
+from barrel_p2p.entities.keys import id_of
+from barrel_p2p.errors import CallError, CallTimeout, NodeDown, NoProc, Overloaded, Refused, StateUnavailable
+from barrel_p2p.process.names import ServerName
+from barrel_p2p.process.reasons import KILLED, SHUTDOWN, STATE_UNAVAILABLE, TIMEOUT, is_signal, is_word
+from barrel_p2p.servers.server_loop import REPLY_NOT_SENT
+from barrel_p2p.term.types import Atom
+
+NOT_RUNNING: Final = Atom("not_running")  # The reason of the calls that wait for an entity when their node stops.
+#: A process has ended for one of these reasons. The last three come from the calls that its method has made.
+_RETRY_AFTER: Final = (KILLED, SHUTDOWN, TIMEOUT, STATE_UNAVAILABLE, Atom("nodedown"))
+
+
+class Verdict(Enum):
+    """What follows a failed attempt."""
+
+    RETRY = auto()
+    RETRY_WITHOUT_HOLD = auto()
+    """The key is full. One run may make any number of calls with the program's own ids, so they can't all be held.
+    The call goes on as if it were outside a run."""
+    GIVE_UP = auto()
+    """Raise an error that sums up all attempts."""
+    RAISE = auto()
+    """The attempt's own error tells the whole truth."""
+    RAISE_IN_DOUBT = auto()
+    """The attempt's own error says "not sent", which doesn't hold for an earlier attempt."""
+
+
+def judge(call: AtomicCall, error: CallError, attempt: int, *, has_time: bool) -> Verdict:
+    """Decide what follows a failed attempt."""
+    if not _is_retryable(error):
+        hides_earlier_attempt = error._unsent_because and not call.header.is_first
+        return Verdict.RAISE_IN_DOUBT if hides_earlier_attempt else Verdict.RAISE
+    if not has_time:
+        is_only_timeout = attempt == 1 and isinstance(error, CallTimeout)
+        return Verdict.RAISE if is_only_timeout else Verdict.GIVE_UP
+    if error.reason != (RETRY, wire.FULL):
+        return Verdict.RETRY
+    if _fills_key_alone(call):
+        return Verdict.GIVE_UP
+    return Verdict.RETRY if call.has_idempotency_key else Verdict.RETRY_WITHOUT_HOLD
+
+
+def _fills_key_alone(call: AtomicCall) -> bool:
+    """Whether the replies of a call's own run leave no room for it, so that waiting is in vain."""
+    run = call.run
+    if run is None:
+        return False
+    if call.hold is not None and call.has_idempotency_key:
+        target = call.hold.kind, call.hold.row
+        sizes = [size for hold, size in run.reply_bytes.items() if (hold.kind, hold.row) == target]
+    elif not call.header.is_external:
+        sizes = [each.reply_bytes for each in run.pinned if id_of(each.to.name) == id_of(call.to.name)]
+    else:
+        return False
+    return not replies.leave_room(sizes, call.header)
+
+
+def _is_retryable(error: CallError) -> bool:
+    """Whether a retry may have another outcome. A fault of the method itself would only happen again."""
+    if isinstance(error, Refused) or error.reason is NOT_RUNNING:
+        return is_signal(error.reason, RETRY, 2)
+    reason = error.reason
+    while type(reason) is tuple and len(reason) == 2:
+        reason = reason[0]  # A process that dies of a failed call ends with ``(reason, call)``.
+    return isinstance(error, (CallTimeout, NodeDown, NoProc)) or (type(reason) is Atom and reason in _RETRY_AFTER)
+
+
+def final_error(call: AtomicCall) -> CallError:
+    """Sum up all attempts. The last error may say "not sent", which need not hold for the earlier ones."""
+    last = call.last_error or CallTimeout(TIMEOUT)
+    what = f"no answer from {call.to!r} within {call.timeout:g} s"
+    if isinstance(last, Refused):
+        _, why = last.reason
+    else:
+        why = last._unsent_because or str(last)
+    is_full = why == wire.FULL
+    if is_full:
+        what = f"{call.to!r} has no room for another reply"
+        why = f"{why}. {replies.describe_limit(is_held=call.hold is not None)}"
+    if not call.may_have_effect and (isinstance(last, Overloaded) or is_full):
+        return Overloaded._unsent(TIMEOUT, what, why)
+    text = f"{what}, and the call may have taken effect. Its last attempt: {why}"
+    if call.was_rejected and not isinstance(last, Overloaded):  # A late retry may be admitted, and then time out.
+        text += ". An earlier attempt was rejected, because the entity or its host is overloaded"
+    if isinstance(last, (Refused, StateUnavailable)):
+        return StateUnavailable(TIMEOUT, text)
+    return CallTimeout(TIMEOUT, text)
+
+
+def public_error(to: ServerName, refusal: Refused) -> CallError:
+    """Hosts use refusals for some answers of their own. The program gets one only if its call has had no effect."""
+    reason = refusal.reason
+    if is_word(reason, NOT_ATOMIC):
+        text = f"{to!r} runs a version of its class in which the method is not atomic: update all its hosts"
+        return CallError(NOT_ATOMIC, text)
+    if type(reason) is str and reason.startswith(REPLY_NOT_SENT):
+        return CallError(reason, reason)
+    if type(reason) is str and re.fullmatch(wire.ID_REUSED.format(".+", ".{1,200}"), reason):
+        refusal.reason = "request_id_reused"
+    return refusal
