@@ -64,6 +64,8 @@ def test_no_state_violates_the_model(tmp_path, model, macros):
         ("agreement", "IGNORES_PROMISE", ""),
         *(("collection", fault, "") for fault in ("NO_FLOOR", "ONLY_MAJORITY", "LATE_COPY", "KEEPS_ROWS")),
         *(("renewal", fault, "") for fault in ("FEARS_OWN", "FEARS_FLOOR", "SHARES_EPOCH", "NO_READ", "IGNORES_WRITE")),
+        *(("renewal", fault, "") for fault in ("FEARS_FAILED", "IMPATIENT", "TRUSTS_FAILED")),
+        *(("renewal", fault, "") for fault in ("READS_ONCE", "BLIND_REFUSAL", "NEVER_STALE", "SPARES_ALL")),
         ("forks", "DONATES_ALL", ""),
         *(("forks", fault, "SERVE") for fault in ("DONATES_ALL", "DROPS_OWN", "NEVER_YIELDS", "NO_WAIT", "BLAMES_OLD")),
         ("founding", "NO_WAIT", "AUTO_INIT"),

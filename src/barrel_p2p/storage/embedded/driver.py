@@ -219,11 +219,17 @@ class RosterDriver(Driver):
     # --- asking replicas ----------------------------------------------------------------------------------------------
 
     async def ask(
-        self, request: wire.Request, *, part: int | None = None, only: int | None = None, copies: int = 1
+        self,
+        request: wire.Request,
+        *,
+        part: int | None = None,
+        only: int | None = None,
+        copies: int = 1,
+        is_patient: bool = False,
     ) -> Round:
         """Return the round of a request when it has ended. Raises StateUnavailable after ``stop``."""
         await self._require_running()
-        round = Round(request, self.context.runtime.loop.create_future(), part, only, copies)
+        round = Round(request, self.context.runtime.loop.create_future(), part, only, copies, is_patient)
         self.rounds.begin(round)
         self._flush_soon()
         try:

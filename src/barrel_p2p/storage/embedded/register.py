@@ -9,9 +9,12 @@ also writes back while a replica is away. ``read`` completes an unfinished write
 Attiya, Bar-Noy and Dolev's register.
 
 A replica without a row refuses the epochs below the floor (see ``collection``), also if nobody has taken the key. The
-claim then gets a new epoch, provided that the key is still as the claim has left it. Only another claim makes
-that renewal fail. So it tries a greater epoch if the floor has risen again, or if a repeated request may have met its
-own promise. That promise could also be a rival's, so it never counts as a grant (``tests/model/renewal.pml``).
+claim then gets a new epoch, provided that the key is still as the claim has left it (``tests/model/renewal.pml``). It
+asks for the epoch just above the floor, which a majority grants only if no take has got there first. It reads again and
+tries a greater epoch if the floor has risen, or if a repeated request may have met its own promise.
+
+A promise doesn't say whose it is, so one that may be the claim's own never counts as a grant. If it may be that of an
+earlier renewal that failed, the claim doesn't go above it either: a rival has had the whole outage to take that epoch.
 
 Two rosters give the same epochs, so after their merge no promise tells a claim that its history has lost. A merge takes
 a step of the roster. So a claim compares its version with the stored one once after each step.
@@ -50,6 +53,7 @@ class _History(Struct, gc=False):
         found: The version that the take or the renewal has found.
         is_empty: The key has no state, as far as the claim knows for certain.
         step: At this step of the roster, no other history had replaced that of the claim.
+        asked: The epochs that renewals have asked for. Replicas may have promised them. A successful renewal clears it.
         renewal: It ends when the present attempt to renew the claim does.
     """
 
@@ -60,6 +64,7 @@ class _History(Struct, gc=False):
     is_empty: bool
     step: tuple[int, int]
     writes: int = 0
+    asked: tuple[int, ...] = ()
     renewal: asyncio.Event | None = None
 
     def knows(self, rows: list[Row]) -> bool:
@@ -144,10 +149,12 @@ class Registers(Store):
         assert isinstance(claim, _Claim)
         history = claim.history
         number = claim.history.writes + 1
+        last_sent = history.version
         try:
             is_stored = await self._write(claim, state, renews=True)
         finally:
-            history.is_empty = False
+            if history.version != last_sent:  # A write that was sent may be stored, even if it has failed.
+                history.is_empty = False
         if not is_stored:
             raise StaleEpoch("another process has taken over the key")
         history.is_empty = not state and history.writes == number
@@ -159,6 +166,10 @@ class Registers(Store):
         history = claim.history
         history.writes += 1
         number = history.writes
+        # The row may be gone. A failed write would leave open whether the key is empty, and no renewal could follow.
+        may_be_collected = history.is_empty and history.epoch < self._machine.record.floor
+        if renews and may_be_collected and not await self._check_or_renew(claim):
+            return False
         while True:
             roster = self._machine.roster or await self._roster(claim.key[0])
             if history.step[0] != roster.id:  # Replicas would take this write for one of their own roster's history.
@@ -180,11 +191,15 @@ class Registers(Store):
 
     async def holds(self, claim: Claim) -> bool:
         assert isinstance(claim, _Claim)
-        epoch = claim.history.epoch
-        round = await self._until_answered(Check(claim.key, epoch), claim.key[0])
-        if round.result != "granted" and not await self._renew(claim, epoch):
+        if not await self._check_or_renew(claim):
             return False
         return not await self._is_discarded(claim)
+
+    async def _check_or_renew(self, claim: _Claim) -> bool:
+        """Return whether a majority accepts the epoch of the claim, or has given it a new one."""
+        epoch = claim.history.epoch
+        round = await self._until_answered(Check(claim.key, epoch), claim.key[0])
+        return round.result == "granted" or await self._renew(claim, epoch)
 
     async def _is_discarded(self, claim: _Claim) -> bool:
         """Whether the store has kept another history of the key."""
@@ -213,38 +228,47 @@ class Registers(Store):
         return history.epoch != refused
 
     async def _take_again(self, key: bytes, history: _History) -> None:
-        """Read first, because a promise would end the claim of a process that has replaced this one."""
-        round = await self._until_answered(Get(key, LAST_VERSION), key[0])
-        rows = _rows(round)
-        floor = self._machine.record.floor
-        for row in rows:
-            expected = floor if row.version == NO_VERSION else history.epoch
-            if row.promise > expected:  # somebody else has taken the key
-                return
-        if not history.knows(rows):
-            return
-        epoch = floor + 1
+        """Read before each promise, because it would end the claim of a process that has replaced this one."""
+        failed_epochs = history.asked
+        epoch = 0
         while True:
-            round = await self._until_answered(Promise(key, epoch, LAST_VERSION), key[0])
-            if round.result == "granted":
-                break
-            if self._shows_rival(round, epoch):
+            if not await self._is_untouched(key, history):
                 return
             epoch = max(epoch, self._machine.record.floor) + 1
+            if epoch not in history.asked:
+                history.asked += (epoch,)
+            round = await self._until_answered(Promise(key, epoch, LAST_VERSION), key[0], is_patient=True)
+            if round.result == "granted":
+                break
+            may_be_own = round.is_repeated and epoch not in failed_epochs
+            if self._shows_rival(round, history, own_promise=epoch if may_be_own else None):
+                return
         rows = _rows(round)
         if history.knows(rows):
             history.epoch = epoch
             history.found = max(row.version for row in rows)
+            history.asked = ()
 
-    def _shows_rival(self, refused: Round, epoch: int) -> bool:
-        """Whether only another claim explains the refusal of a promise."""
+    async def _is_untouched(self, key: bytes, history: _History) -> bool:
+        """Whether a majority shows no promise and no write that must be another claim's."""
+        round = await self._until_answered(Get(key, LAST_VERSION), key[0])
+        rows = _rows(round)
+        for row in rows:
+            expected = self._machine.record.floor if row.version == NO_VERSION else history.epoch
+            if row.promise > expected and row.promise not in history.asked:
+                return False
+        return history.knows(rows)
+
+    def _shows_rival(self, refused: Round, history: _History, *, own_promise: int | None) -> bool:
+        """Whether a refusal shows a later write, or a promise that is neither the floor nor ``own_promise``."""
         for reply in refused.refusals.values():
             if not reply.rows:
                 return True
             row = reply.rows[0]
-            may_be_own = refused.is_repeated and row.promise == epoch
+            if versions.epoch_of(row.version) > history.epoch:
+                return True
             is_floor = row.version == NO_VERSION and row.promise <= self._machine.record.floor
-            if not may_be_own and not is_floor:
+            if row.promise != own_promise and not is_floor:
                 return True
         return False
 
@@ -335,9 +359,9 @@ class Registers(Store):
         if self._machine.roster is not None and driver.rounds.groups(key[0]) == (frozenset((own,)),):
             raise unavailable(self._damage(key, [own]))
 
-    async def _ask(self, request: Request, part: int | None) -> Round:
+    async def _ask(self, request: Request, part: int | None, *, is_patient: bool = False) -> Round:
         copies = self._driver.copies if type(request) is Write else 1
-        round = await self._driver.ask(request, part=part, copies=copies)
+        round = await self._driver.ask(request, part=part, copies=copies, is_patient=is_patient)
         if round.result == "no_quorum":
             damaged = round.damaged_replicas()
             if damaged and isinstance(request, (Get, Promise, Write, Check)):
@@ -345,13 +369,13 @@ class Registers(Store):
             raise unavailable(self._unavailable_reason(part, round.failures))
         return round
 
-    async def _until_answered(self, request: Request, part: int | None) -> Round:
+    async def _until_answered(self, request: Request, part: int | None, *, is_patient: bool = False) -> Round:
         while True:
             if isinstance(request, Check):
                 await self._roster(part)
             else:
                 await self._roster(part, self._driver.awaited_hosts)
-            round = await self._ask(request, part)
+            round = await self._ask(request, part, is_patient=is_patient)
             if round.result != "replaced":
                 return round
 

@@ -42,6 +42,7 @@ class Round(Struct, eq=False):
         part: The partition whose replicas are asked. None: a majority for every partition has to answer.
         only: Ask this voter alone, and end as soon as it can't answer.
         copies: The number of grants to wait for, while replicas remain that may give one.
+        is_patient: A promise is refused only when no majority can grant it, as any other request is.
         result: ``failed``: the only replica can't do it. ``no_quorum``: no majority could answer for too long.
             ``replaced``: the roster has another id.
         is_repeated: A replica may have got the request twice.
@@ -52,6 +53,7 @@ class Round(Struct, eq=False):
     part: int | None = None
     only: int | None = None
     copies: int = 1
+    is_patient: bool = False
     result: Result | None = None
     number: int = 0
     groups: Collection[Group] = ()
@@ -287,7 +289,8 @@ class Rounds:
                 self._end(round, "granted")
         elif round.refusals:
             # One replica may have given its promise to a take that failed. Only a take can simply try a greater epoch.
-            if isinstance(round.request, Promise) or not self._may_reach_quorum(round):
+            gives_way = isinstance(round.request, Promise) and not round.is_patient
+            if gives_way or not self._may_reach_quorum(round):
                 self._end(round, "refused")
         elif round.only is not None:
             if not self._may_reach_quorum(round):
