@@ -169,6 +169,8 @@ class Stream:
             await self._bytes.wait_for_room()
             await self._writers.take_turn(self._queue)  # An earlier writer may have woken too, and given way.
         self._queue.writer = id(asyncio.current_task())
+        if self._writers.bursts:
+            self._writers.count_write(self._queue, memoryview(data).nbytes)
         await self._bytes.write(data)
 
     async def send_file(self, path: str | os.PathLike[str], progress: Callable[[int, int], Any] | None = None) -> int:

@@ -4,8 +4,8 @@ Tasks that share a stream may write a header and then its body. So the writes th
 which lasts until the task ends or waits for something else. A task that gives way within its burst keeps each stream
 that it wrote last. Later writers of such a stream queue behind it, and so does ``close``.
 
-An endless feed would keep them waiting for ever. So a burst also ends after the node's lease. Writes that never gave
-way couldn't stay together for longer either, because their node would count as dead.
+An endless feed would keep them waiting for ever. So a burst also ends where one that never gave way would have ended:
+when it has written enough to fill the queue of a stream, or after the lease, when its node would count as dead.
 
 A task is known by its ``id`` here, because a stream must not keep its last writer alive.
 """
@@ -18,6 +18,7 @@ from functools import partial
 
 from msgspec import Struct, field
 
+from barrel_p2p.net.quic_stream import HIGH_WATER
 from barrel_p2p.process.time_slice import TimeSlice
 
 
@@ -35,6 +36,10 @@ class _Burst(Struct):
     deadline: float
     is_suspended: bool = True  # Its task is about to continue.
     queues: dict[WriteQueue, None] = field(default_factory=dict)  # Tasks wait in these for the end of the burst.
+    written: dict[WriteQueue, int] = field(default_factory=dict)  # bytes since the first interruption
+
+    def is_over(self, now: float) -> bool:
+        return now >= self.deadline or max(self.written.values(), default=0) >= HIGH_WATER
 
 
 class Writers:
@@ -53,7 +58,7 @@ class Writers:
     async def take_turn(self, queue: WriteQueue, *, give_way: bool = False) -> None:
         """Return once the current task may write to a stream. With ``give_way``, the event loop turns before."""
         task = id(asyncio.current_task())
-        if give_way and task in self.bursts and self._now() >= self.bursts[task].deadline:
+        if give_way and task in self.bursts and self.bursts[task].is_over(self._now()):
             self._hand_over(task)
         must_queue = queue.writer != task and queue.writer in self.bursts
         if not (must_queue or give_way):
@@ -71,6 +76,12 @@ class Writers:
             if queue.writer == task:
                 self.bursts[task].is_suspended = False
                 self._time_slice.after_step(partial(self._end_burst, task))
+
+    def count_write(self, queue: WriteQueue, size: int) -> None:
+        """The task whose turn it is writes ``size`` bytes."""
+        burst = self.bursts.get(queue.writer)
+        if burst is not None:
+            burst.written[queue] = burst.written.get(queue, 0) + size
 
     def _give_turn(self, queue: WriteQueue, task: int) -> None:
         burst = self.bursts.setdefault(task, _Burst(self._now() + self._lease_s))

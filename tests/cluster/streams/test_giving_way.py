@@ -9,6 +9,7 @@ import anyio
 import pytest
 
 from barrel_p2p import StreamClosed, StreamError, StreamStopped
+from barrel_p2p.net.quic_stream import HIGH_WATER
 from harness.internals import AWAITS_PER_SLICE, shorten_time_slice
 
 ROUNDS = 2 * AWAITS_PER_SLICE + 1  # in one turn of the event loop, which may take two time slices
@@ -189,6 +190,28 @@ async def test_an_endless_feed_holds_up_other_tasks_for_a_lease_at_most(cluster,
     assert await notes.read() == b"1"
     await rows.close()
     await feeding
+
+
+async def test_a_feed_holds_up_close_only_until_it_would_have_filled_its_queue(cluster):
+    async def discard(stream):
+        async for _ in stream:
+            pass
+
+    async def feed():
+        rows = 0
+        with suppress(StreamClosed):
+            while rows < 4 * rows_of_full_queue:
+                await stream.write(bytes(100))
+                rows += 1
+        return rows
+
+    rows_of_full_queue = HIGH_WATER // 100
+    stream = await stream_to(cluster, discard)
+    stream._writers._now = lambda: 0  # The lease never ends.
+    feeding = asyncio.create_task(feed())
+    await asyncio.sleep(0)
+    await stream.close()
+    assert rows_of_full_queue <= await feeding < 2 * rows_of_full_queue
 
 
 async def test_a_handler_that_returns_lets_the_burst_of_its_task_end(cluster):
