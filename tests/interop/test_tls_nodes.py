@@ -225,6 +225,20 @@ async def test_new_connections_use_the_files_as_they_are_then(
         assert await alice.ping(bob.name), "an open connection stays"
 
 
+def test_files_that_are_deleted_after_the_start_get_no_warning(ca: Authority, caplog: pytest.LogCaptureFixture) -> None:
+    ours, renewed = ca.issue(), ca.issue()
+    files = tls_renewal.TlsFiles(ours["tls_cert_file"], ours["tls_key_file"], ours["tls_ca_file"])
+    first = files.current()
+    for option in ("tls_key_file", "tls_cert_file"):
+        ours[option].unlink()
+        assert files.current() is first
+    assert not caplog.text
+
+    for option in ("tls_key_file", "tls_cert_file"):
+        renewed[option].rename(ours[option])
+    assert files.current() is not first
+
+
 def test_a_certificate_that_was_not_valid_yet_is_taken_later(ca: Authority, monkeypatch: pytest.MonkeyPatch) -> None:
     class Tomorrow(datetime):
         @classmethod

@@ -38,10 +38,14 @@ class TlsFiles:
     def current(self) -> TlsConfig:
         """Return the settings for a new connection: those of the files now, or the last ones that have loaded."""
         versions = self._versions()
-        if versions != self._tried or time.monotonic() >= self._retry_at:
+        if self._has_new_file(versions) or time.monotonic() >= self._retry_at:
             self._tried = versions
             self._reload()
         return self._config
+
+    def _has_new_file(self, versions: list[_Version]) -> bool:
+        """A missing file is no renewal, because a program may delete its key once the node has started."""
+        return any(version not in (None, tried) for version, tried in zip(versions, self._tried, strict=True))
 
     def _reload(self) -> None:
         try:
