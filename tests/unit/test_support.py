@@ -7,7 +7,7 @@ import pytest
 
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.clock import LoopClock, Timers
-from barrel_p2p.support.once_log import OnceLog
+from barrel_p2p.support.repeat_log import OnceLog
 from barrel_p2p.support.slices import batched, in_slices
 from barrel_p2p.support.tasks import Tasks, cancel_and_wait, start_task
 from barrel_p2p.support.waiting import wait_until

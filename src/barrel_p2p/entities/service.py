@@ -36,7 +36,7 @@ from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.storage.service import Stores
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.machine import EARLY
-from barrel_p2p.support.once_log import OnceLog
+from barrel_p2p.support.repeat_log import OnceLog
 from barrel_p2p.support.shown import shown
 from barrel_p2p.term.types import Atom
 

@@ -12,7 +12,7 @@ from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import BarrelError
 from barrel_p2p.membership.erlang_tasks import ErlangTasks
 from barrel_p2p.membership.service import Membership
-from barrel_p2p.support.once_log import OnceLog
+from barrel_p2p.support.repeat_log import OnceLog
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.membership")

@@ -20,7 +20,7 @@ from msgspec import Struct
 
 from barrel_p2p._native import Waiter, has_container_subclass, holds_only
 from barrel_p2p.errors import DecodeError, EncodeError, Refused
-from barrel_p2p.support.once_log import OnceLog
+from barrel_p2p.support.repeat_log import OnceLog
 from barrel_p2p.term.codec import Codec, is_term
 from barrel_p2p.term.maps import TermMap
 from barrel_p2p.term.measuring import Measurement

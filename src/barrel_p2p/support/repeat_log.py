@@ -1,4 +1,4 @@
-"""Logs the first line of each cause, and counts its repetitions. One line in each period gives their number."""
+"""Two ways to keep a line that repeats from filling the log."""
 
 from __future__ import annotations
 
@@ -9,10 +9,28 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.clock import LoopClock, Timers
 
+MAX_REMEMBERED: Final = 1000  # warnings. The oldest is forgotten first, and may then be logged again.
 PERIOD_S: Final = 60.0  # A cause is forgotten when a period ends without a repetition.
 MAX_CAUSES: Final = 100  # Further causes are logged line by line, within the budget of ``log_limit``.
+
+
+class OnceLog:
+    """Logs a warning only the first time, for a mistake that a program would repeat in each call."""
+
+    def __init__(self, logger: logging.Logger) -> None:
+        self._logger = logger
+        self._logged: dict[tuple[str, Hashable], None] = {}
+
+    def warning(
+        self, text: str, *args: object, cause: Hashable = None, extra: Mapping[str, object] | None = None
+    ) -> None:
+        """Log as ``Logger.warning`` does, unless this text has been logged for this cause."""
+        if (text, cause) not in self._logged:
+            put_newest(self._logged, (text, cause), None, MAX_REMEMBERED)
+            self._logger.warning(text, *args, extra=extra, stacklevel=2)
 
 
 class Logged(Struct):
@@ -23,6 +41,8 @@ class Logged(Struct):
 
 
 class RepeatLog:
+    """Logs the first line of each cause, and counts its repetitions. One line in each period gives their number."""
+
     def __init__(self, logger: logging.Logger, level: int, loop: asyncio.AbstractEventLoop) -> None:
         self._logger = logger
         self._level = level

@@ -23,7 +23,7 @@ from operator import is_
 from types import NoneType
 from typing import Any, Final, Literal
 
-from barrel_p2p.support.once_log import OnceLog
+from barrel_p2p.support.repeat_log import OnceLog
 from barrel_p2p.term import annotation_plans, models, objects, stored, unknown_fields
 from barrel_p2p.term.annotation_plans import Plan, Step, Steps, Unplanned
 from barrel_p2p.term.hints import alternatives, annotations_of, field_hints

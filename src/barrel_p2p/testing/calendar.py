@@ -20,7 +20,7 @@ from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.node.node import Node
 from barrel_p2p.support.clock import Calendar, wall_ms
-from barrel_p2p.support.once_log import OnceLog
+from barrel_p2p.support.repeat_log import OnceLog
 from barrel_p2p.testing.clock import Alarm
 
 log = logging.getLogger("barrel_p2p.entities")

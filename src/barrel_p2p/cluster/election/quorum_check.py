@@ -8,7 +8,7 @@ from typing import Any, Final, Literal
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.support.clock import Timers
-from barrel_p2p.support.once_log import OnceLog
+from barrel_p2p.support.repeat_log import OnceLog
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.term.keys import term_key
 

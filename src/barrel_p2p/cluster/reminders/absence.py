@@ -30,7 +30,7 @@ from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.machine import EARLY
-from barrel_p2p.support.once_log import OnceLog
+from barrel_p2p.support.repeat_log import OnceLog
 from barrel_p2p.term.node_name import host_of
 from barrel_p2p.term.types import Atom
 

@@ -34,7 +34,7 @@ from barrel_p2p.process.call import GEN_CALL, gen_call
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.reasons import TIMEOUT, is_signal, is_word
 from barrel_p2p.support.backoff import Backoff
-from barrel_p2p.support.once_log import OnceLog
+from barrel_p2p.support.repeat_log import OnceLog
 
 log = logging.getLogger("barrel_p2p.entities")
 

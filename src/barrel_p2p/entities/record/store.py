@@ -23,7 +23,7 @@ from barrel_p2p.storage.due import DueIndex
 from barrel_p2p.storage.embedded.due import ReplicaIndexes
 from barrel_p2p.storage.embedded.kind import KindStore
 from barrel_p2p.storage.service import Stores, mark, refuse_marked
-from barrel_p2p.support.once_log import OnceLog
+from barrel_p2p.support.repeat_log import OnceLog
 from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.term.types import Atom
 

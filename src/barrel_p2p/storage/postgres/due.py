@@ -14,7 +14,7 @@ from typing import Any, Final
 from barrel_p2p.storage.due import TIMED, Found
 from barrel_p2p.storage.postgres.address import Address
 from barrel_p2p.storage.postgres.sql import PAGE
-from barrel_p2p.support.once_log import OnceLog
+from barrel_p2p.support.repeat_log import OnceLog
 
 log = logging.getLogger("barrel_p2p.storage")
 
