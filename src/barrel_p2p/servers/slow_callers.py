@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from collections import deque
 from collections.abc import Callable, Collection, Hashable, Mapping
 from math import inf
 from operator import attrgetter
 from typing import Final
 
-from barrel_p2p.process.backpressure.gates import Gate
+from barrel_p2p.process.backpressure.gates import Gate, Progress
 from barrel_p2p.process.call import is_one_way
-from barrel_p2p.servers.call_queue import NO_DEADLINE, Call, CallOrder, Deadline
-from barrel_p2p.servers.reply_times import ReplyTimes
+from barrel_p2p.servers.call_queue import NO_DEADLINE, Call, CallOrder, Deadline, Overload, Run
 from barrel_p2p.term.types import Atom
 
 #: A node, and a method with a limit or else "". A method at its limit must not hold up the others.
@@ -145,3 +145,54 @@ class SlowCallers:
     def _lane_of(self, call: Call) -> _Lane:
         caller, _ = call.message[1]
         return caller.node, call.method if call.method in self._limited else ""
+
+
+class ReplyTimes:
+    """Follows the deferred calls of one node, from their start until that node has taken their replies.
+
+    For its caller, a pool's call ends only when the reply has arrived. So the time in a busy channel counts like the
+    time in a handler, and the rule of ``call_queue.py`` applies: after a missed deadline, calls with too little time
+    left go last.
+
+    Attributes:
+        running: The calls that have no reply yet.
+        runs_late_call: Late calls run one at a time. All at once, their replies would make the next calls late too.
+    """
+
+    def __init__(self, progress: Progress) -> None:
+        self.progress: Final = progress
+        self.overload: Final = Overload()
+        self.running = 0
+        self.runs_late_call = False
+        self._under_way: Final[deque[tuple[int, Run]]] = deque()  # each with the place at which its reply ends
+
+    def began(self, run: Run) -> None:
+        self.running += 1
+        if run.went_last:
+            self.runs_late_call = True
+
+    def replied(self, run: Run) -> None:
+        self.running -= 1
+        if run.went_last:
+            self.runs_late_call = False
+        if run.deadline is not NO_DEADLINE:  # A call that began at once has not told its deadline yet.
+            self._forget_taken(keep=0)
+            self._under_way.append((self.progress.written, run))
+
+    def channel_filled(self) -> None:
+        self._forget_taken(keep=0)
+
+    def channel_drained(self, now: float) -> None:
+        """Judge the oldest reply that is still under way, or else the one that has just arrived."""
+        self._forget_taken(keep=1)
+        if self._under_way:
+            _, run = self._under_way[0]
+            self.overload.record(run, now)
+
+    def _forget_taken(self, *, keep: int) -> None:
+        taken = self.progress.taken
+        while len(self._under_way) > keep:
+            end, _ = self._under_way[0]
+            if end > taken:
+                return
+            self._under_way.popleft()
