@@ -1,15 +1,26 @@
-"""The steps of an orderly stop, in their order. The services stop after the last one."""
+"""The steps of an orderly stop, in their order. The services stop after the last one.
+
+A stop has one deadline. Each step has a limit of its own, but their sum is more than a platform allows. A step is cut
+short when it would take the time of the later ones. Those end the processes, send the last messages and close the
+files, so SIGKILL would cost more there.
+"""
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Awaitable, Callable
 from enum import Enum, auto
 from functools import cached_property
 from itertools import chain
 from typing import Final
 
+from msgspec import Struct
+
 from barrel_p2p.cluster.election.locks import Locks
 from barrel_p2p.cluster.reminders.service import RemindersService
+from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.distribution.kernel import Kernel
+from barrel_p2p.entities.options import DEFAULTS
 from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.maps.service import MapsService
 from barrel_p2p.membership.service import Membership
@@ -17,13 +28,18 @@ from barrel_p2p.node import last_messages
 from barrel_p2p.node.readiness_log import ReadinessLog
 from barrel_p2p.node.ready_file import ReadyFile
 from barrel_p2p.node.services import Services
-from barrel_p2p.node.stop_deadline import Step, StopDeadline, extra_for_calls
 from barrel_p2p.node.task_processes import TaskProcesses
 from barrel_p2p.node.withdrawal import Withdrawal
+from barrel_p2p.options import DRAIN_TIMEOUT_MS, Options
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.pubsub.service import PubSubService
 from barrel_p2p.streams.service import Streams
 
+log = logging.getLogger("barrel_p2p.node")
+
+BEYOND_DRAIN_S: Final = 55.0  # With the default ``drain_timeout`` this is five seconds less than the manual allows.
+SILENT_S: Final = 4.0  # A step that takes longer says what it waits for.
+SHORTEST_S: Final = 1.0  # A step gets this time even after the deadline, which a blocked event loop may have passed.
 PROCESSES_S: Final = 5.0  # The longest wait for processes to end. It applies again after they are killed.
 CLOSING_S: Final = 7.0  # The last messages and the files share this time.
 SERVICES_S: Final = 11.0  # A slow peer leaves this time to the last reminders, broadcasts, goodbyes and files.
@@ -36,6 +52,22 @@ class Phase(Enum):
     BLOCKS = auto()
     PROCESSES = auto()
     CLOSE = auto()
+
+
+class Step(Struct, frozen=True):
+    """A step of a stop.
+
+    Attributes:
+        at_least_s: The earlier steps must leave it this time.
+        whom: Names who holds it up.
+        limits_itself: The deadline doesn't cut it short.
+    """
+
+    what: str
+    run: Callable[[], Awaitable[None]]
+    at_least_s: float
+    whom: Callable[[], str] | None = None
+    limits_itself: bool = False
 
 
 class StopSteps:
@@ -101,3 +133,43 @@ class StopSteps:
         self._kernel.spawner.exports.refuse_calls()
         self._services[Overlay].broadcasts.hand_over()
         await last_messages.flush(self._kernel, self._services[Membership], self._deadline.left(SERVICES_S))
+
+
+class StopDeadline:
+    """It begins now. ``drain_timeout`` is the longest one of the node's entities."""
+
+    def __init__(self, context: ServiceContext, drain_timeout: float) -> None:
+        self._context = context
+        self._seconds = (
+            max(drain_timeout, DEFAULTS["drain_timeout"]) + BEYOND_DRAIN_S + extra_for_calls(context.options)
+        )
+        self._end = context.now() + self._seconds
+
+    async def take(self, step: Step, reserve_s: float) -> None:
+        """Run a step that must leave ``reserve_s`` to the later ones."""
+        if step.limits_itself:
+            await step.run()
+            return
+        report = self._context.call_at(self._context.now() + SILENT_S, self._report, step)
+        try:
+            async with self._context.timeout(self.left(reserve_s)) as limit:
+                await step.run()
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            text = "%s gives up %s, because its stop must end within %g s. A longer drain_timeout allows more time"
+            log.warning(text, self._context.name, step.what, self._seconds)
+        finally:
+            report.cancel()
+
+    def _report(self, step: Step) -> None:
+        whom = f": {step.whom()}" if step.whom else ""
+        log.warning("the stop of %s is held up by %s%s", self._context.name, step.what, whom)
+
+    def left(self, reserve_s: float) -> float:
+        return max(self._end - reserve_s - self._context.now(), SHORTEST_S)
+
+
+def extra_for_calls(options: Options) -> float:
+    """The seconds by which ``drain_timeout_ms`` prolongs a stop. ``BEYOND_DRAIN_S`` covers its default."""
+    return max(0, options.drain_timeout_ms - DRAIN_TIMEOUT_MS) / 1000
