@@ -38,7 +38,7 @@ logger = logging.getLogger("barrel_p2p.process")
 _MARK: Final = "_barrel_p2p_batched"
 #: The turns of the event loop from the receipt of a call to its item: its task begins, and then one that it gathers.
 TURNS_TO_SUBMIT: Final = 2
-#: The same for a queued call. The server first yields to the call before it, and may pause.
+#: The turns until a queued call has its item. The server first yields to the call before it, and may pause.
 TURNS_PER_CALL: Final = 1 + PAUSE_TURNS + TURNS_TO_SUBMIT
 #: The most turns from the end of a batch to the return of its calls. Each ``gather``, ``wait_for`` or task group in
 #: between takes two. A call that needs longer waits for something else, and must not hold up the next batch.
