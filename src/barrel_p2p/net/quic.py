@@ -6,7 +6,9 @@ describes how the parts share the work.
 
 ::
 
-    transport = QuicTransport(codec, certificate=der, private_key=pkcs8, reset_key=secret, on_accept=accepted)
+    transport = QuicTransport(
+        codec, exact_codec=exact, certificate=der, private_key=pkcs8, reset_key=secret, on_accept=accepted
+    )
     host, port = await transport.listen("127.0.0.1", 0)
     connection = await transport.dial("127.0.0.1", 9100, timeout=5.0)
     connection.handler = my_handler
@@ -48,8 +50,8 @@ class QuicTransport(Transport):
     Several transports can live in one OS process.
 
     Args:
-        codec: Encodes and decodes the messages.
-        exact_codec: The same for connections that start with ``exact_empty_str``.
+        codec: Encodes and decodes the messages of Erlang nodes.
+        exact_codec: Encodes and decodes those of Python nodes. It has ``exact_empty_str``.
         certificate: Our TLS certificate (DER).
         private_key: The key of the certificate (PKCS#8 DER).
         reset_key: 64 secret bytes that survive restarts. With them a restarted node can tell its peers at once that
@@ -70,7 +72,7 @@ class QuicTransport(Transport):
         self,
         codec: Codec,
         *,
-        exact_codec: Codec | None = None,
+        exact_codec: Codec,
         certificate: bytes,
         private_key: bytes,
         reset_key: bytes,

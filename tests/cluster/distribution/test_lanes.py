@@ -5,12 +5,12 @@ import random
 from unittest.mock import patch
 
 import pytest
-from msgspec.structs import replace
 
 from barrel_p2p import call, monitor, receive, self_pid, send, spawn
 from barrel_p2p.distribution.channel import Urgency
 from barrel_p2p.distribution.connect import carrier as carriers
 from barrel_p2p.distribution.control import reg_send
+from barrel_p2p.distribution.flags import DEFAULT, Flags
 from barrel_p2p.term.types import Atom
 from harness.internals import kernel_of
 from harness.process.processes import Echo
@@ -35,11 +35,9 @@ def tell(sender, receiver, message, urgency=Urgency.NONE):
     kernel_of(sender).send(receiver.name, SERVICE, message, urgency=urgency)
 
 
-@pytest.mark.parametrize(
-    "announcement", [carriers.OURS, replace(carriers.OURS, features=frozenset())], ids=["current", "no features"]
-)
-async def test_an_urgent_message_passes_a_large_one(cluster, announcement):
-    with patch.object(carriers, "OURS", announcement):
+@pytest.mark.parametrize("flags", [DEFAULT, DEFAULT & ~Flags.PYTHON], ids=["Python", "as Erlang"])
+async def test_an_urgent_message_passes_a_large_one(cluster, flags):
+    with patch.object(carriers, "DEFAULT", flags):
         alice, bob, got = await pair(cluster)
     tell(alice, bob, (Atom("new_atom"), LARGE))
     tell(alice, bob, Atom("new_atom"), Urgency.ALWAYS)  # it can't refer to the cache entry of the large one

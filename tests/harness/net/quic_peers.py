@@ -106,7 +106,9 @@ class Site:
         self.accepted: asyncio.Queue[Recorder] = asyncio.Queue()
         self.recorders: list[Recorder] = []
         settings = {"certificate": certificate, "private_key": key, "reset_key": RESET_KEY, **options}
-        self.transport = QuicTransport(Codec(), on_accept=self._accept, **settings)
+        self.transport = QuicTransport(
+            Codec(), exact_codec=Codec(exact_empty_str=True), on_accept=self._accept, **settings
+        )
         self.address = ("", 0)
 
     def _accept(self, connection: QuicConnection) -> None:

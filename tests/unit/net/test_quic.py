@@ -151,7 +151,7 @@ async def test_other_addresses(listen: str, dial: str) -> None:
 async def test_what_cannot_be_encoded_raises_and_leaves_no_trace() -> None:
     async with pair() as (dialer, acceptor):
         dialer.start(python_peer=True)
-        acceptor.start()
+        acceptor.start(python_peer=True)
         dialer.connection.send(CONTROL, 1)
         with pytest.raises(EncodeError):
             dialer.connection.send(CONTROL, [b"x" * 1000, object()])

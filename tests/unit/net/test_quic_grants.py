@@ -24,9 +24,9 @@ DATA = Random(0).randbytes(WINDOW + MiB)
 class Peer:
     """Both ends of one connection to the server."""
 
-    def __init__(self, client, server, **features):
-        self.client = client.start(python_peer=True, lanes=True, **features)
-        self.server = server.start(python_peer=True, lanes=True, **features)
+    def __init__(self, client, server, *, python_peer):
+        self.client = client.start(python_peer=python_peer)
+        self.server = server.start(python_peer=python_peer)
         self._opened = asyncio.Queue()
         server.connection.on_stream = lambda stream, _: self._opened.put_nowait(stream)
 
@@ -54,7 +54,7 @@ async def server_with(budget):
         server = await Site(max_unread_bytes=budget).listen()
         stack.push_async_callback(server.transport.close)
 
-        async def connect(*, credits=True, losses=None):
+        async def connect(*, python_peer=True, losses=None):
             client = await Site().listen()
             stack.push_async_callback(client.transport.close)
             target = server
@@ -62,7 +62,7 @@ async def server_with(budget):
                 path = LossyPath(server.address, losses)
                 target = await path.open()
                 stack.callback(path.transport.close)
-            return Peer(await client.dial(target), await server.accepted.get(), credits=credits)
+            return Peer(await client.dial(target), await server.accepted.get(), python_peer=python_peer)
 
         yield connect
 
@@ -123,10 +123,10 @@ async def test_no_more_arrives_than_the_budget_and_the_base_windows():
         assert peer.client.connection.stats()["queued"] >= excess
 
 
-@pytest.mark.parametrize("credits", [True, False], ids=["Python", "Erlang"])
-async def test_idle_streams_leave_the_budget_to_a_writer_whose_reader_has_not_begun(credits):
+@pytest.mark.parametrize("python_peer", [True, False], ids=["Python", "Erlang"])
+async def test_idle_streams_leave_the_budget_to_a_writer_whose_reader_has_not_begun(python_peer):
     async with server_with(WINDOW) as connect:
-        idle = await connect(credits=credits)
+        idle = await connect(python_peer=python_peer)
         for _ in range(5):
             writer, reader = await idle.open()
             await writer.write(DATA[:MiB])
@@ -190,7 +190,7 @@ async def test_the_upload_of_a_peer_that_has_left_counts_until_it_is_read():
 async def test_free_room_takes_the_waiting_bytes_of_a_peer_without_credits():
     size = 6 * MiB
     async with server_with(4 * MiB) as connect:
-        peer = await connect(credits=False)
+        peer = await connect(python_peer=False)
         streams = [await peer.open() for _ in range(8)]
         for writer, _ in streams:
             await upload(writer, size)

@@ -71,14 +71,14 @@ class Feed:
 
 
 @asynccontextmanager
-async def new_feed(rng, *, mtu=64_000, is_lossy=False, credits=True):
+async def new_feed(rng, *, mtu=64_000, is_lossy=False, python_peer=True):
     async with sites(local_mtu=mtu) as (left, right):
         path = LossyPath(right.address, rng)
         port = await path.open()
         try:
             ends = [await left.dial(port if is_lossy else right), await right.accepted.get()]
             for end in ends:
-                end.start(python_peer=True, lanes=True, credits=credits)
+                end.start(python_peer=python_peer)
             feed = Feed(*rng.sample(ends, 2), rng)
             await feed.open()
             yield feed
@@ -99,6 +99,6 @@ async def test_a_receiver_that_is_a_whole_window_behind_loses_nothing(seed):
 
 
 async def test_a_receiver_may_lag_behind_a_peer_without_credits():
-    async with new_feed(Random(1), credits=False) as feed:
+    async with new_feed(Random(1), python_peer=False) as feed:
         await feed.write(MIXTURES[0], 3 * MiB)
         await feed.read()

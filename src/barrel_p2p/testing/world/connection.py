@@ -109,7 +109,7 @@ class SimulatedConnection(Connection):
     def start_dist(self, agreed: Negotiated, received: bytes = b"") -> None:
         codec = self._options.codec(exact_empty_str=agreed.python_peer)
         codec = codec if agreed.native_records else codec.without_native_records()
-        self._codec = codec.with_compact_payloads() if agreed.compact else codec
+        self._codec = codec.with_compact_payloads() if agreed.python_peer else codec
         self._max_frame = agreed.max_frame
         self._peer_run = agreed.peer_run
 
