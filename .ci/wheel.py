@@ -113,7 +113,7 @@ def native_python(machine: str) -> str | None:
     if machine != FREE_THREADED or platform.machine() != "x86_64" or not shutil.which("micromamba"):
         return None
     run(".ci/newest", "install")
-    return str(ROOT / os.environ.get("TEST_NEWEST", ".cache/newest") / "free-threaded/bin/python")
+    return subprocess.check_output([ROOT / ".ci" / "newest", "path"], text=True).strip()
 
 
 def check_wheel(wheel: Path, target: Target) -> None:

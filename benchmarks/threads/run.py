@@ -12,7 +12,7 @@ from __future__ import annotations
 import argparse
 import itertools
 import json
-import os
+import subprocess
 import sys
 import tempfile
 from collections import defaultdict
@@ -29,7 +29,9 @@ from benchmarks.threads.plan import CALLS, JOBS, SIDES, Side
 
 # ``make bench-threads`` creates both.
 WITH_GIL: Final = Path(sys.prefix, "python3.14/bin/python")
-WITHOUT_GIL: Final = Path(os.environ.get("TEST_NEWEST") or ".cache/newest", "free-threaded/bin/python")
+WITHOUT_GIL: Final = Path(
+    subprocess.check_output([Path(__file__).parents[2] / ".ci/newest", "path"], text=True).strip()
+)
 SOURCE: Final = Path(barrel_p2p.__file__).parents[1]  # it has the extension for each of them
 PATIENCE_S: Final = 120.0
 WARM_UP_FRACTION: Final = 0.1

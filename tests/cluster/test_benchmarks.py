@@ -157,7 +157,7 @@ def test_a_report_that_comes_after_the_limit_counts_as_missed(tmp_path: Path) ->
 
 @pytest.mark.tools
 def test_threads_are_measured_with_and_without_the_gil(tmp_path: Path) -> None:
-    free_threaded = ROOT / os.environ.get("TEST_NEWEST", ".cache/newest") / "free-threaded/bin/python"
+    free_threaded = Path(subprocess.check_output([ROOT / ".ci" / "newest", "path"], text=True).strip())
     if not free_threaded.exists() or not any((ROOT / "src/barrel_p2p").glob("_native.cpython-*t-*")):
         pytest.skip("it needs `make free-threaded`")
     sizes = ("--seconds", "0.05", "--rounds", "1")
