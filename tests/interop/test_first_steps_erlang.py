@@ -6,7 +6,7 @@ import signal
 import pytest
 
 from barrel_p2p import Atom
-from barrel_p2p.membership import erlang_disconnects
+from barrel_p2p.membership.erlang import disconnects
 from harness.distribution.tcp_peer import tcp_node
 from harness.erlang.nodes import Epmd, Erlang
 from harness.internals import kernel_of, service_of
@@ -48,8 +48,8 @@ async def test_erlang_drops_only_a_silent_node_that_was_killed_or_can_dial_again
     net, monkeypatch, language, close_kind, is_silent, dropped
 ):
     """TCP tells Erlang of a kill. So the member is frozen instead, and the test reports the end of its channel."""
-    monkeypatch.setattr(erlang_disconnects, "PROBE_MS", 50 if is_silent else 9000)
-    monkeypatch.setattr(erlang_disconnects, "TIMEOUT_S", 0.1)
+    monkeypatch.setattr(disconnects, "PROBE_MS", 50 if is_silent else 9000)
+    monkeypatch.setattr(disconnects, "TIMEOUT_S", 0.1)
     erlang = await net.erlang("erl", "-connect_all", "false")
     member = await (net.member("member") if language == "python" else net.erlang("member", "-connect_all", "false"))
     node = await net.python(published=False)
@@ -60,7 +60,7 @@ async def test_erlang_drops_only_a_silent_node_that_was_killed_or_can_dial_again
     if is_silent:
         member.signal(signal.SIGSTOP)
     channel.close_kind = close_kind
-    service = service_of(node, erlang_disconnects.ErlangDisconnects)
+    service = service_of(node, disconnects.ErlangDisconnects)
     service._erlang_has_ticks = False  # as over QUIC
     service.peer_down(channel, "connection_closed", lost=True)
     await asyncio.gather(*service._tasks)

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from barrel_p2p import Atom, Node, Pid, client, receive
-from barrel_p2p.membership import erlang_disconnects
+from barrel_p2p.membership.erlang import disconnects
 from foreign import ForeignNode
 from foreign.library import REGISTRY
 from foreign.work import LEADERS
@@ -40,7 +40,7 @@ async def erlang():
 @pytest.fixture
 def long_erlang_leases(monkeypatch):
     """Only neighbours get the heartbeats of the imitation."""
-    monkeypatch.setattr("barrel_p2p.membership.erlang_leases.TTL_MS", 60_000)
+    monkeypatch.setattr("barrel_p2p.membership.erlang.leases.TTL_MS", 60_000)
 
 
 # --- joins ------------------------------------------------------------------------------------------------------------
@@ -115,7 +115,7 @@ async def test_a_new_run_removes_the_services_of_its_former_run_that_only_erlang
 
 @async_fixture
 async def watcher(erlang, monkeypatch, long_erlang_leases):
-    monkeypatch.setattr(erlang_disconnects, "PROBE_MS", 200)
+    monkeypatch.setattr(disconnects, "PROBE_MS", 200)
     yield await erlang("watcher", member_ttl=60)
 
 
@@ -128,7 +128,7 @@ async def become_neighbours(watcher, victim):
 async def test_erlang_drops_the_channel_to_a_run_that_is_replaced_at_once_and_keeps_the_new_services(
     cluster, erlang, watcher, monkeypatch
 ):
-    monkeypatch.setattr(erlang_disconnects, "PROBE_MS", 1500)  # The new run has offered its service by then.
+    monkeypatch.setattr(disconnects, "PROBE_MS", 1500)  # The new run has offered its service by then.
     alice = await cluster.node("alice")
     victim = await erlang("victim")
     await meet(alice, watcher)
@@ -168,7 +168,7 @@ async def test_erlang_keeps_a_channel_that_both_ends_have(cluster, erlang, watch
         victim.links[-1].vanish()
     await victim.dial(alice.name, alice.listen_address)  # as a new run would
     await until(lambda: watcher.library.channels.calls)
-    await until(lambda: not service_of(alice, erlang_disconnects.ErlangDisconnects)._checks)
+    await until(lambda: not service_of(alice, disconnects.ErlangDisconnects)._checks)
     assert VICTIM in watcher.library.channels.nodes()
 
 

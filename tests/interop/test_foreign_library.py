@@ -56,7 +56,7 @@ async def test_an_unused_channel_stays_open(cluster: Cluster) -> None:
 async def test_a_channel_outlives_the_age_at_which_an_erlang_node_disconnects(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("barrel_p2p.membership.erlang_channels.HOLD_AFTER_S", 0.1)
+    monkeypatch.setattr("barrel_p2p.membership.erlang.channels.HOLD_AFTER_S", 0.1)
 
     alice = await cluster.node("alice")
     async with ForeignNode(ERL, cookie=COOKIE, gc_min_age=1.5, gc_sweep=0.05) as erl:
@@ -261,7 +261,7 @@ async def test_erlang_nodes_that_are_no_neighbours_follow_each_other_while_they_
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The leader stands before it has a neighbour, so it tells nobody. Then it is killed, and the other isn't told."""
-    monkeypatch.setattr("barrel_p2p.membership.erlang_leases.TTL_MS", 3000)
+    monkeypatch.setattr("barrel_p2p.membership.erlang.leases.TTL_MS", 3000)
 
     alice = await cluster.node("alice", lease_ms=1000)
     alice.election.lead("job")
@@ -281,7 +281,7 @@ async def test_erlang_nodes_that_are_no_neighbours_follow_each_other_while_they_
 async def test_an_erlang_node_is_chosen_only_while_it_has_a_lease_and_loses_no_entry(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("barrel_p2p.membership.erlang_leases.TTL_MS", 3000)
+    monkeypatch.setattr("barrel_p2p.membership.erlang.leases.TTL_MS", 3000)
 
     alice = await cluster.node("alice", lease_ms=1000)
     async with ForeignNode(ERL, cookie=COOKIE) as erl, ForeignNode(ERL2, cookie=COOKIE) as owner:

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack
 import pytest
 
 from barrel_p2p import Atom, FlushError, receive
-from barrel_p2p.membership import erlang_invitations
+from barrel_p2p.membership.erlang import invitations
 from barrel_p2p.support.backoff import Backoff
 from foreign import ForeignNode
 from harness.cluster import COOKIE
@@ -28,7 +28,7 @@ def pids(node, name):
 
 @pytest.mark.slow
 async def test_a_restarted_node_does_not_revive_its_leader_even_for_a_moment(cluster, monkeypatch):
-    monkeypatch.setattr("barrel_p2p.membership.erlang_leases.TTL_MS", 3000)
+    monkeypatch.setattr("barrel_p2p.membership.erlang.leases.TTL_MS", 3000)
     alice = await cluster.node("alice", lease_ms=1000)
     async with ForeignNode(ERL, cookie=COOKIE) as erl:
         erl.library.work.lead("job", erl.pid(), 1)
@@ -84,7 +84,7 @@ async def test_a_node_that_only_reconnects_keeps_its_entries(cluster):
 
 @pytest.mark.slow
 async def test_an_old_candidate_that_another_erlang_node_has_kept_is_removed(cluster, monkeypatch):
-    monkeypatch.setattr("barrel_p2p.membership.erlang_leases.TTL_MS", 60_000)  # only neighbours get heartbeats
+    monkeypatch.setattr("barrel_p2p.membership.erlang.leases.TTL_MS", 60_000)  # only neighbours get heartbeats
     alice = await cluster.node("alice")
     async with ForeignNode(ERL, cookie=COOKIE) as erl, ForeignNode("erl2@127.0.0.1", cookie=COOKIE) as keeper:
         old = (Atom("value"), (erl.pid(), 0), {(ERL, (Atom("timestamp"), now_ms() - 1000, 0)): True})
@@ -133,7 +133,7 @@ async def test_a_node_returns_to_the_overlay_after_its_only_neighbour_has_stoppe
 
 @pytest.mark.slow
 async def test_an_isolated_node_that_refuses_is_invited_again(cluster, monkeypatch):
-    monkeypatch.setattr(erlang_invitations, "RETRY", Backoff(0.05, 0.05))
+    monkeypatch.setattr(invitations, "RETRY", Backoff(0.05, 0.05))
     bob, alice = await cluster.neighbours("bob", "alice", shuffle_period_ms=3_600_000)
     async with ForeignNode(ERL, cookie=COOKIE) as erl:
         erl.library.open_map("any")  # so that it answers the ping of a stop
@@ -215,7 +215,7 @@ async def test_an_erlang_member_confirms_a_flush(cluster, as_neighbour):
 
 async def test_a_copy_on_a_node_that_is_no_neighbour_is_found(cluster, monkeypatch):
     monkeypatch.setattr("barrel_p2p.maps.erlang_copies.POLL_S", 0.05)
-    monkeypatch.setattr("barrel_p2p.membership.erlang_leases.TTL_MS", 60_000)
+    monkeypatch.setattr("barrel_p2p.membership.erlang.leases.TTL_MS", 60_000)
     alice = await cluster.node("alice")
     ours = alice.maps.open("limits", anti_entropy_ms=100)
     ours[1] = 1
@@ -247,7 +247,7 @@ async def test_global_sync_does_not_wait_for_a_python_node(cluster):
 
 @pytest.mark.slow
 async def test_erlang_members_that_know_only_python_nodes_are_reported_once(cluster, monkeypatch, caplog):
-    monkeypatch.setattr("barrel_p2p.membership.erlang_contacts.JOIN_S", 0)
+    monkeypatch.setattr("barrel_p2p.membership.erlang.contacts.JOIN_S", 0)
     alice = await cluster.node("alice")
     async with AsyncExitStack() as stack:
         for number in range(3):

@@ -17,7 +17,7 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import BarrelError
 from barrel_p2p.maps.holders import Holders
 from barrel_p2p.maps.map import PREFIX
-from barrel_p2p.membership.erlang_tasks import ErlangTasks
+from barrel_p2p.membership.erlang.tasks import ErlangTasks
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.replica_events import PushAsked

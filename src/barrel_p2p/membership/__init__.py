@@ -6,8 +6,9 @@ The modules that each kind of news passes:
     a silent path:    path_checks > evidence > table > relays and repairs (the ways around it)
     a stop:           farewell > node_leases
     this node's own:  own_lease
-    Erlang members:   the modules named erlang_*
+    Erlang members:   erlang/leases > evidence > table
     shared tables:    owned_map > reaper (ends entries with their owner's run)
 
-``peer`` has the record of a node, and ``joining`` finds the cluster at the start.
+``peer`` has the record of a node, and ``joining`` finds the cluster at the start. ``erlang`` has what only members that
+run the Erlang library need.
 """

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from barrel_p2p.membership.erlang_leases import TTL_MS, ErlangLeases
+from barrel_p2p.membership.erlang.leases import TTL_MS, ErlangLeases
 from barrel_p2p.membership.node_leases import REMEMBER_MS, NodeLeases
 from barrel_p2p.membership.peer import DialFailure, PathState, Peer, PeerChanged, State, Watcher
 from barrel_p2p.membership.table import MembershipTable

@@ -20,7 +20,7 @@ Erlang neighbours don't pass these heartbeats on. A node that has such a neighbo
 heartbeat of its own, what it heard from Python neighbours. In a cluster with Erlang nodes, every node also broadcasts
 when it gets a new neighbour. Otherwise a node broadcasts only when it stops (``Goodbye``).
 
-Departures from ``erlang_leases``:
+Departures from ``erlang/leases.py``:
 
 - A lease is measured by the time that passes here, not by comparing wall clocks. The clocks of hosts may differ by a
   minute.

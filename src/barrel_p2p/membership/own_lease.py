@@ -23,7 +23,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from enum import Enum, auto
 
-from barrel_p2p.membership.erlang_leases import TTL_MS
+from barrel_p2p.membership.erlang.leases import TTL_MS
 from barrel_p2p.membership.peer import Peer
 from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.term.types import Atom

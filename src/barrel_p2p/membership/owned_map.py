@@ -25,7 +25,7 @@ node has ``GRACE_MS`` to get one. Otherwise the node probably died before this o
 
 Erlang nodes keep the entries of a dead node for good. So they get our entries and those of living nodes only. If there
 are Erlang nodes, one Python node also *reaps* the entries of a dead Python node: it removes them everywhere. If the
-node is alive after all, it hears of that and writes its entries again. ``erlang_entries`` treats dead Erlang nodes.
+node is alive after all, it hears of that and writes its entries again. ``erlang/entries.py`` treats dead Erlang nodes.
 
 An Erlang node doesn't remove the entries of its former run. Python nodes do that for it, by its ``Inventory``.
 """
@@ -150,8 +150,8 @@ class OwnedMap:
         max_entries: Entries of all nodes, with removed ones. None: only their bytes count.
 
     Attributes:
-        told_to_erlang: The other nodes whose entries this node has sent to an Erlang node. ``erlang_entries`` takes a
-            node out when its run ends.
+        told_to_erlang: The other nodes whose entries this node has sent to an Erlang node. ``erlang/entries.py``
+            takes a node out when its run ends.
     """
 
     def __init__(

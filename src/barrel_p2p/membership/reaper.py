@@ -1,6 +1,6 @@
 """Removes the entries of dead Python nodes, which Erlang nodes would keep for good.
 
-A Python node that was only cut off writes its entries again. An Erlang node doesn't, see ``erlang_entries``.
+A Python node that was only cut off writes its entries again. An Erlang node doesn't, see ``erlang/entries.py``.
 """
 
 from __future__ import annotations

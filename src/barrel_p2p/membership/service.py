@@ -20,7 +20,7 @@ from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.membership.address_hints import AddressHints
 from barrel_p2p.membership.arrivals import Arrivals
 from barrel_p2p.membership.clock_watch import ClockWatch
-from barrel_p2p.membership.erlang_leases import HEARTBEAT_MS, ErlangLeases, Heartbeat
+from barrel_p2p.membership.erlang.leases import HEARTBEAT_MS, ErlangLeases, Heartbeat
 from barrel_p2p.membership.evidence import Evidence
 from barrel_p2p.membership.farewell import Farewell
 from barrel_p2p.membership.heartbeats import HeartbeatExchange

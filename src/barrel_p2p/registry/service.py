@@ -15,8 +15,8 @@ from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService, ServiceContext
-from barrel_p2p.membership.erlang_entries import ErlangEntries
-from barrel_p2p.membership.erlang_runs import ErlangRuns
+from barrel_p2p.membership.erlang.entries import ErlangEntries
+from barrel_p2p.membership.erlang.runs import ErlangRuns
 from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.reaper import Reaper
 from barrel_p2p.membership.service import Membership

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from barrel_p2p.membership.erlang_leases import ErlangLeases
+from barrel_p2p.membership.erlang.leases import ErlangLeases
 from barrel_p2p.membership.evidence import MAX_STRANGERS, Evidence
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.node_leases import COMMAND, Heard, NodeLeases, Tick

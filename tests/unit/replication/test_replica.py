@@ -11,7 +11,7 @@ import pytest
 
 from barrel_p2p.cluster.election.candidates import Candidates
 from barrel_p2p.cluster.reminders import kinds
-from barrel_p2p.membership.erlang_leases import ErlangLeases, Heartbeat
+from barrel_p2p.membership.erlang.leases import ErlangLeases, Heartbeat
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.owned_map import KEEP_DEAD_MS
 from barrel_p2p.registry.state import Register, RegistryState

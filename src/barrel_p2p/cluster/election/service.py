@@ -18,8 +18,8 @@ from barrel_p2p.distribution.channel import Channel, Urgency
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.distribution.peer_driver import PeerDriver
 from barrel_p2p.errors import NameTaken
-from barrel_p2p.membership.erlang_entries import ErlangEntries
-from barrel_p2p.membership.erlang_runs import ErlangRuns
+from barrel_p2p.membership.erlang.entries import ErlangEntries
+from barrel_p2p.membership.erlang.runs import ErlangRuns
 from barrel_p2p.membership.peer import OnLease
 from barrel_p2p.membership.reaper import Reaper
 from barrel_p2p.membership.service import Membership

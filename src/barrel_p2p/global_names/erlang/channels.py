@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from barrel_p2p.global_names.core import Core
-from barrel_p2p.membership.erlang_channels import COLLECTOR
+from barrel_p2p.membership.erlang.channels import COLLECTOR
 from barrel_p2p.term.types import Atom
 
 AGES: Final = Atom("barrel_p2p_dist_gc_ages")  # the collector's public table, by node

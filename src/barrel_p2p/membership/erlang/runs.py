@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import BarrelError
-from barrel_p2p.membership.erlang_tasks import ErlangTasks
+from barrel_p2p.membership.erlang.tasks import ErlangTasks
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.owned_map import Inventory, NodeOperation, OwnedMap
 from barrel_p2p.membership.peer import PeerChanged

@@ -21,7 +21,7 @@ from msgspec import Struct, field
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import BarrelError
-from barrel_p2p.membership.erlang_tasks import ErlangTasks
+from barrel_p2p.membership.erlang.tasks import ErlangTasks
 from barrel_p2p.membership.owned_map import OwnedMap
 from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.service import Membership

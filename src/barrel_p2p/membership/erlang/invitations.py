@@ -14,8 +14,8 @@ from typing import Final
 
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import BarrelError
-from barrel_p2p.membership.erlang_channels import SPREAD_S
-from barrel_p2p.membership.erlang_tasks import ErlangTasks
+from barrel_p2p.membership.erlang.channels import SPREAD_S
+from barrel_p2p.membership.erlang.tasks import ErlangTasks
 from barrel_p2p.membership.peer import Peer
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.hyparview.links import NEIGHBOR_TIMEOUT

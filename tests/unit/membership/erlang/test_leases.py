@@ -6,8 +6,7 @@ from typing import Any
 
 import pytest
 
-from barrel_p2p.membership import erlang_leases
-from barrel_p2p.membership.erlang_leases import FRESH_MS, SKEW_MS, TTL_MS, ErlangLeases, Heartbeat
+from barrel_p2p.membership.erlang.leases import FRESH_MS, SKEW_MS, TTL_MS, ErlangLeases, Heartbeat
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.node_leases import NodeLeases
 from barrel_p2p.term.codec import decode, encode
@@ -72,7 +71,7 @@ def test_nobody_speaks_from_the_future_or_for_others() -> None:
 
 
 def test_bad_input_is_refused_entry_by_entry(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(erlang_leases, "MAX_NODES", 6)
+    monkeypatch.setattr("barrel_p2p.membership.erlang.leases.MAX_NODES", 6)
     leases = ErlangLeases(A)
     stamp = (Atom("timestamp"), 1, 1)
     mixed: dict[Any, Any] = {

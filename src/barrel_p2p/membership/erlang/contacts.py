@@ -10,7 +10,7 @@ from typing import Final
 
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import BarrelError
-from barrel_p2p.membership.erlang_tasks import ErlangTasks
+from barrel_p2p.membership.erlang.tasks import ErlangTasks
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.support.repeat_log import OnceLog
 from barrel_p2p.term.types import Atom
