@@ -149,7 +149,7 @@ class NodeService:
     """A part of a node. A subclass overrides the steps that it needs.
 
     A node starts its services in their order, and stops them in the reverse order. Before that, it takes the
-    steps of ``node/stop_steps.py``.
+    steps of ``node/stop/steps.py``.
     """
 
     def start(self) -> None:

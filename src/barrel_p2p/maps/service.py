@@ -47,7 +47,7 @@ ANTI_ENTROPY_MS: Final = 30_000  # as in the Erlang library
 MAX_VALUE_BYTES: Final = 1 << 20  # each value travels through every node in one piece
 CATCH_UP_S: Final = 60.0  # A map keeps a node that has joined from being ready for at most this time.
 DRAIN_S: Final = 20.0  # for copies and writes when the node stops; gunicorn kills a worker after 30 s
-LAST_WRITES_S: Final = 4.0  # for what processes write as they end; a part of ``CLOSING_S`` in ``node/stop_steps.py``
+LAST_WRITES_S: Final = 4.0  # for what processes write as they end; a part of ``CLOSING_S`` in ``node/stop/steps.py``
 
 #: The reasons for which a copy refuses the entries of other nodes.
 NO_FAULTS: Final = ("removed_before", "dead_node")

@@ -4,5 +4,5 @@ The modules that each phase passes:
 
     options:  config (files and variables) > settings, values and node_options
     start:    program or client > node > services (the list of all parts) > first_copy > ready_file
-    stop:     stop_steps (their order and deadline) > withdrawal, task_processes and last_messages
+    stop:     node > stop (the steps and their deadline) > the services, and task_processes
 """

@@ -24,12 +24,12 @@ from barrel_p2p.entities.options import DEFAULTS
 from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.maps.service import MapsService
 from barrel_p2p.membership.service import Membership
-from barrel_p2p.node import last_messages
 from barrel_p2p.node.readiness_log import ReadinessLog
 from barrel_p2p.node.ready_file import ReadyFile
 from barrel_p2p.node.services import Services
+from barrel_p2p.node.stop import last_messages
+from barrel_p2p.node.stop.withdrawal import Withdrawal
 from barrel_p2p.node.task_processes import TaskProcesses
-from barrel_p2p.node.withdrawal import Withdrawal
 from barrel_p2p.options import DRAIN_TIMEOUT_MS, Options
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.pubsub.service import PubSubService

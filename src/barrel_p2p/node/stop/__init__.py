@@ -1,0 +1,7 @@
+"""The orderly stop of a node.
+
+``steps`` has the order of all steps, and their common deadline. Most steps belong to services. These two are here:
+
+    running calls:  withdrawal (callers choose other nodes, and the accepted calls finish)
+    last messages:  last_messages (peers take what is under way, before the connections close)
+"""
