@@ -15,8 +15,8 @@ from typing import Any, Final, Self, TypeVar, Unpack
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.node.client import JOIN_S, await_services_and_groups
 from barrel_p2p.node.client import Client as AsyncClient
+from barrel_p2p.node.config.node_options import NodeOptions
 from barrel_p2p.node.node import Node
-from barrel_p2p.node.node_options import NodeOptions
 from barrel_p2p.process.call import call, cast
 from barrel_p2p.process.current import current
 from barrel_p2p.support.private_frames import private_frames

@@ -9,7 +9,7 @@ import re
 
 from barrel_p2p.cli.main import COMMANDS
 from barrel_p2p.node.config import SETTINGS
-from barrel_p2p.node.settings import Setting
+from barrel_p2p.node.config.settings import Setting
 from barrel_p2p.options import Options
 from harness.paths import ROOT
 

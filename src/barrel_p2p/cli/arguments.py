@@ -13,8 +13,8 @@ from typing import Any, NoReturn
 
 from barrel_p2p.cli.exits import Usage
 from barrel_p2p.node.config import SETTINGS, Given, config_file, gather
-from barrel_p2p.node.settings import Setting
-from barrel_p2p.node.values import NONE
+from barrel_p2p.node.config.settings import Setting
+from barrel_p2p.node.config.values import NONE
 from barrel_p2p.options import HIDDEN, SECRETS, shown_value
 from barrel_p2p.support.platform import permissions
 from barrel_p2p.term.node_name import is_node_name

@@ -20,7 +20,7 @@ from barrel_p2p.cli.unpin import unpin_on
 from barrel_p2p.disk.directory import DataDir, DirectoryInUse
 from barrel_p2p.disk.text import BOM, decode_text
 from barrel_p2p.net import certificate
-from barrel_p2p.node import values
+from barrel_p2p.node.config import values
 from barrel_p2p.term.node_name import file_name_of, is_node_name, validate_node_name
 
 TEXTS = {

@@ -25,10 +25,10 @@ from barrel_p2p.errors import ConfigError
 from barrel_p2p.groups.service import GROUPS
 from barrel_p2p.net.host_watch import source_address
 from barrel_p2p.node.config import without_those_of_the_node
+from barrel_p2p.node.config.node_options import NodeOptions
+from barrel_p2p.node.config.settings import read_arguments
 from barrel_p2p.node.first_copy import FirstCopy
 from barrel_p2p.node.node import PING_S, Node
-from barrel_p2p.node.node_options import NodeOptions
-from barrel_p2p.node.settings import read_arguments
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.registry.service import REGISTRY

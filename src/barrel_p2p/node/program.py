@@ -17,9 +17,9 @@ from types import FrameType
 from typing import Any, Final, TypeVar, Unpack
 
 from barrel_p2p.errors import Exit
+from barrel_p2p.node.config.node_options import NodeOptions
 from barrel_p2p.node.failures import has_given_up
 from barrel_p2p.node.node import Node
-from barrel_p2p.node.node_options import NodeOptions
 from barrel_p2p.process.api import receive, self_pid
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.process import RUNNING, Process

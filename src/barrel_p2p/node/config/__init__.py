@@ -6,6 +6,11 @@ The table of options comes from dataclasses such as ``Options``. Each name has t
 
 Arguments win over the environment, which wins over the file, which wins over the default. Every error names the place
 of the value and what is allowed there. ``none`` stands for Python's ``None``.
+
+The modules that an option passes:
+
+    as text:               this module (finds its place) > settings (the table) > values (reads it) > ``Options``
+    as a keyword of Node:  settings > values > ``Options``; node_options has the keywords for type checkers
 """
 
 from __future__ import annotations
@@ -22,9 +27,9 @@ from typing import Any, Final, Literal, cast
 
 from barrel_p2p.disk.text import read_toml
 from barrel_p2p.errors import ConfigError
-from barrel_p2p.node import values
-from barrel_p2p.node.node_options import NodeOptions
-from barrel_p2p.node.settings import Setting, settings_of
+from barrel_p2p.node.config import values
+from barrel_p2p.node.config.node_options import NodeOptions
+from barrel_p2p.node.config.settings import Setting, settings_of
 from barrel_p2p.options import HIDDEN, SECRETS_WITH_FILES, Options, shown_value
 from barrel_p2p.options import SECRETS as SECRETS
 from barrel_p2p.support.private_frames import private_frames

@@ -15,7 +15,7 @@ import pytest
 
 import barrel_p2p
 from barrel_p2p import Node
-from barrel_p2p.node.node_options import NodeOptions
+from barrel_p2p.node.config.node_options import NodeOptions
 from barrel_p2p.options import MembershipOptions, Options
 from harness.logs import warnings_in
 from harness.paths import ROOT
@@ -24,7 +24,7 @@ from harness.paths import ROOT
 def test_editors_know_every_option_and_its_type() -> None:
     kept = get_type_hints(Options)
     taken = {name: Sequence[str] if hint == tuple[str, ...] else hint for name, hint in kept.items()}
-    assert get_type_hints(NodeOptions) == taken, "add new options to node/node_options.py as well"
+    assert get_type_hints(NodeOptions) == taken, "add new options to node/config/node_options.py as well"
 
 
 def docstrings_of(kind: type) -> dict[str, str]:

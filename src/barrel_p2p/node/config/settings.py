@@ -19,8 +19,8 @@ from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
 
 from barrel_p2p.disk.text import BOM
 from barrel_p2p.errors import ConfigError, InternalError
-from barrel_p2p.node import values
-from barrel_p2p.node.values import NONE
+from barrel_p2p.node.config import values
+from barrel_p2p.node.config.values import NONE
 from barrel_p2p.options import COOKIES, SECRETS, SECRETS_WITH_FILES, Options, shown_value
 
 log = logging.getLogger("barrel_p2p.node")
@@ -191,7 +191,9 @@ def _kind(hint: Any, name: str) -> Kind | None:
     if hint in _KINDS:
         return _KINDS[hint]
     # Leaving out the option would hide it from users.
-    raise InternalError(f"an option of type {hint} can't be written as text: give node/settings.py a kind for it")
+    raise InternalError(
+        f"an option of type {hint} can't be written as text: give node/config/settings.py a kind for it"
+    )
 
 
 def _means_none(name: str, value: Any) -> bool:
