@@ -10,6 +10,7 @@ from barrel_p2p.membership.erlang import disconnects
 from harness.distribution.tcp_peer import tcp_node
 from harness.erlang.nodes import Epmd, Erlang
 from harness.internals import kernel_of, service_of
+from harness.waiting import until
 
 pytestmark = [pytest.mark.newest_erlang, pytest.mark.slow]
 
@@ -65,3 +66,22 @@ async def test_erlang_drops_only_a_silent_node_that_was_killed_or_can_dial_again
     service.peer_down(channel, "connection_closed", lost=True)
     await asyncio.gather(*service._tasks)
     assert (member.name in await node.rpc(erlang.name, "erlang", "nodes")) == (language not in dropped)
+
+
+async def test_a_hidden_erlang_node_keeps_its_channel_to_a_slow_member(net, monkeypatch):
+    """The member's ``erlang:nodes/0`` doesn't list the hidden node, as if a new run lacked that channel."""
+    monkeypatch.setattr(disconnects, "PROBE_MS", 0)  # Each answer comes too late.
+    hidden = await net.erlang("hidden", "-hidden")
+    member = await net.erlang("member", "-connect_all", "false")
+    node = await net.python(published=False)
+    assert await node.rpc(hidden.name, "net_adm", "ping", [Atom(member.name)]) == "pong"
+    await node.connect(member.name)
+    channel = kernel_of(node).channels[member.name]
+    node.disconnect(member.name)
+    channel.close_kind = "reset"
+    service = service_of(node, disconnects.ErlangDisconnects)
+    service._erlang_has_ticks = False  # as over QUIC
+    service.peer_down(channel, "connection_closed", lost=True)
+    assert member.name in service._suspects
+    await until(lambda: not service._checks)
+    assert member.name in await node.rpc(hidden.name, "erlang", "nodes", [Atom("connected")])
