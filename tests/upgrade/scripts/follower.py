@@ -48,6 +48,21 @@ class Follower:
         await until(lambda: len(self.node.active_view()) == len(names) - 1, "all nodes are neighbours")
         await until(has_met, "the watches have all nodes")
 
+    async def nodes_when_ready(self):
+        """A ready node knows the services of its cluster."""
+        await self.node.wait_ready()
+        return sorted(service.node for service in self.node.registry.lookup("web"))
+
+    async def read_after_aclose(self):
+        """Return what a watch and a listener give once they are closed."""
+        watch = self.node.registry.watch("web")
+        await anext(watch)
+        await watch.aclose()
+        async with self.node.pubsub.listen("own") as messages:
+            await self.node.pubsub.publish("own", "dropped")
+            await messages.aclose()
+            return [item async for item in watch] + [message async for message in messages]
+
     async def step(self, number):
         self.settings["step"] = number
         await self.node.pubsub.publish("steps", number)
@@ -60,7 +75,6 @@ class Follower:
         return self.seen["members"]
 
     async def set_weights(self, last):
-        """0.10.0 has no ``update``."""
         for weight in range(1, last + 1):
             self.node.registry.update("web", {"weight": weight})
             await asyncio.sleep(0.01)

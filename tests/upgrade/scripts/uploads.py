@@ -41,11 +41,12 @@ class Uploads:
             self.begun += 1
             await stream.write(DATA[FIRST_PART:])
             await stream.close()
-            return int(await stream.read()) == zlib.crc32(DATA)
+            lines = [await stream.readline(), await stream.readline(limit=20), await stream.readline()]
+            return lines == [b"stored\n", b"%d" % zlib.crc32(DATA), b""]
 
     async def _store(self, stream):
         async with self.turns:
-            await stream.write(b"%d" % zlib.crc32(await stream.read()))
+            await stream.write(b"stored\n%d" % zlib.crc32(await stream.read()))
 
 
 async def main():
