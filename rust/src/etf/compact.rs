@@ -1,4 +1,4 @@
-//! Abbreviations in the payload of a message between two nodes that announce `Feature.COMPACT_TERMS`.
+//! Abbreviations in the payload of a message between two nodes of this library.
 //!
 //! Each abbreviation stands for an ordinary term, and limits count the size of that term. The format and its rules
 //! are in `docs/internals/compact.md`.

@@ -1,10 +1,13 @@
 //! Writing frames, and splitting long ones into fragments.
+//!
+//! QUIC encodes a message into its frame, and `split` moves the pieces in place, so a large message is never in memory
+//! twice. TCP can't: its header lists the cached atoms, and is known only afterwards. So `write` copies the message.
 
 use super::{FIRST_FRAGMENT, NEXT_FRAGMENT, NORMAL, PASS_THROUGH, VERSION};
 use bytes::{Buf, BufMut};
 
-/// Bytes of terms in one fragment, as in OTP. Only nodes of this library get long frames over QUIC. The Erlang library copies the whole frame each time more of it arrives.
-/// Its time grows with the square of the frame: a frame of 4 MiB kept it busy for 11 s.
+/// Bytes of terms in one fragment, as in OTP. Only nodes of this library get long frames over QUIC. The Erlang library
+/// copies the whole frame each time more of it arrives, so a frame of 4 MiB keeps it busy for 11 s.
 pub const FRAGMENT: usize = 64 * 1024;
 
 /// Starts a frame in `out`. The control term and the message term follow, then `finish`.

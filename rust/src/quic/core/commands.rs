@@ -68,16 +68,13 @@ impl Core {
         Some(connection)
     }
 
-    /// From now on messages are read and written. `long_frames`: the peer needs no fragments. `lanes`: it also knows
-    /// lanes and fences.
-    #[allow(clippy::too_many_arguments)]
+    /// From now on messages are read and written. A `python_peer` reads frames of any size well, so it gets no
+    /// fragments. It also knows lanes, fences and the credits of `credit.rs`.
     pub fn start_dist(
         &mut self,
         id: u64,
         fragments: bool,
-        long_frames: bool,
-        lanes: bool,
-        flow: FlowControl,
+        python_peer: bool,
         max_streams: Option<u64>,
         max_frame: usize,
         new_target: NewTarget,
@@ -96,8 +93,12 @@ impl Core {
         let now = Instant::now();
         let form = Form {
             header: fragments,
-            split: fragments && !long_frames,
-            fences: fragments && long_frames && lanes,
+            split: fragments && !python_peer,
+            fences: fragments && python_peer,
+        };
+        let flow = match python_peer {
+            true => FlowControl::Credits,
+            false => FlowControl::Quic,
         };
         let deframer = Deframer::new(limits).with_targets(new_target);
         connection.start_dist(
