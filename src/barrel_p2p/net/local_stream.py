@@ -144,7 +144,7 @@ class _Pipe:
 
     def stop(self, code: int) -> None:
         if self._end is None:
-            self._soon(self.writer.stopped, code)
+            self._soon(self.writer.peer_stopped, code)
         self._drop(GONE)
 
     def advance(self) -> None:
@@ -164,7 +164,7 @@ class _Pipe:
             self._soon(self._report_room)
         if self._queued_end is not None and self._end is None and not self._queued:
             self._end = self._queued_end
-            self._soon(self.writer.finished)
+            self._soon(self.writer.end_acknowledged)
             self._wake_reader()
 
     def _arrive(self, room: int) -> None:
@@ -178,12 +178,12 @@ class _Pipe:
 
     def _report_room(self) -> None:
         if not self._is_congested:  # else the queue has filled again, and another report follows
-            self.writer.writable()
+            self.writer.became_writable()
 
     def _wake_reader(self) -> None:
         if self._is_awaited:
             self._is_awaited = False
-            self._soon(self.reader.readable)
+            self._soon(self.reader.became_readable)
 
     def _drop(self, end: int) -> None:
         self._end = end

@@ -18,6 +18,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Callable
+from enum import IntEnum
 from typing import Final, Protocol
 
 from barrel_p2p._native import Waiter
@@ -34,7 +35,7 @@ RECEIPT: Final = 0x2B5D_9E37_79B9_7F4A
 CUT: Final = RECEIPT - 1
 #: Reset code of a stream to an exposed server that takes no connection.
 SERVER_DOWN: Final = RECEIPT - 2
-#: Most bytes of one read. 1 MiB was no faster.
+#: The default size of a read. 1 MiB was no faster.
 READ_SIZE: Final = 256 << 10
 #: Bytes after which a reader lets other tasks run, even if more data waits. Chosen as two full reads.
 TURN_BYTES: Final = 512 << 10
@@ -54,6 +55,17 @@ Buffer = bytes | bytearray | memoryview
 #: What ``RawStream.read`` reports in place of the code of a reset.
 FINISHED: Final = -1
 GONE: Final = -2
+
+
+class _ReadAhead(IntEnum):
+    """How many bytes a stream fetches although nobody reads. It only grows."""
+
+    #: QUIC shows the end of the peer's half only on a read.
+    OPEN = 1
+    #: Our half is closed. A short answer that nobody reads must not keep the stream open.
+    CLOSED = READ_SIZE
+    #: ``deliver`` waits. The peer may not read our half until it has sent its own.
+    DELIVERING = WINDOW
 
 
 class RawStream(Protocol):
@@ -117,18 +129,18 @@ class ByteStream:
         self._received = 0
         self._buffer: list[bytes | memoryview] = []  # taken from the extension, but not yet by the program
         self._buffered = 0
-        self._loan: object = None  # see ``keep_rest``
-        self._read_ahead = 1  # bytes to fetch unasked; at least 1, as QUIC shows an end only on a read
-        self._read_error: StreamError | None = None  # what a read raises after the buffer
+        self._loan: object = None  # While it is referenced, the buffer counts against ``max_unread_bytes``.
+        self._read_ahead = _ReadAhead.OPEN
+        self._read_error: StreamError | None = None  # what a read raises if the buffer can't satisfy it
         self._stop_code: int | None = None  # the program reads no more
         self._reader: Waiter | None = None  # It resumes its task in the turn in which the packet arrives.
         self._read_this_turn = 0  # bytes since other tasks could run
         # Our half:
         self._outbound = Outbound.OPEN
         self._written = 0
-        self._congested = False  # the queue is long, and ``writable`` follows
+        self._congested = False  # the queue is long, and ``became_writable`` follows
         self._write_error: StreamError | None = None
-        self._has_reported_loss = False  # the program has had an error that says that our half has failed
+        self._has_reported_loss = False  # A read or a write has told the program that the stream has failed.
         self._changed: asyncio.Event | None = None
 
     def _step(self, event: Event) -> None:
@@ -242,7 +254,7 @@ class ByteStream:
         return pieces
 
     def _fetch(self, size: int) -> bool:
-        """Move bytes from the extension to the buffer. If it has none, return False, and ``readable`` follows."""
+        """Move bytes from the extension to the buffer. Return whether any came. If not, it reports the next ones."""
         if size <= 0 or self._inbound is _ENDED:
             return False
         if self._inbound is _UNACCEPTED:
@@ -259,7 +271,7 @@ class ByteStream:
             self._buffer.clear()
             self._buffered = 0
             self._read_error = self._read_error or StreamClosed("this side has stopped reading the stream")
-            self.readable()
+            self.became_readable()
 
     @property
     def is_input_lost(self) -> bool:
@@ -289,14 +301,18 @@ class ByteStream:
         return self._received + self._written
 
     async def write(self, data: Buffer) -> None:
-        """Queue bytes when there is room. Up to ``HIGH_WATER`` bytes are queued in one step, after the only wait."""
+        """Queue bytes when there is room.
+
+        A write of at most ``HIGH_WATER`` bytes waits first, and is then queued whole. So a cancelled one queues
+        nothing. A larger write also waits after each piece.
+        """
         view = data if type(data) is bytes else memoryview(data).cast("B")
         if self._congested:
             await self.wait_for_room()
         if len(view) <= HIGH_WATER:
             self._queue(view)
             return
-        step = len(view) if type(view) is bytes else HIGH_WATER  # only a mutable buffer is copied
+        step = len(view) if type(view) is bytes else HIGH_WATER  # ``bytes`` need no copy, so they are one piece.
         for start in range(0, len(view), step):
             self._queue(view[start : start + step])
             await self.wait_for_room()
@@ -334,8 +350,7 @@ class ByteStream:
         if self.writing:
             send_end()
         self._step(Event.CLOSED)
-        # A short answer that nobody reads must not keep the stream open.
-        self._read_ahead = max(self._read_ahead, READ_SIZE)
+        self._read_ahead = max(self._read_ahead, _ReadAhead.CLOSED)
         self._update()
 
     async def wait_delivered(self) -> None:
@@ -350,13 +365,13 @@ class ByteStream:
             raise self._write_error
 
     async def deliver(self) -> None:
-        """End our half and wait for its delivery, for a program that won't read any more. Raises only a new loss.
+        """End our half and wait for its delivery, for a program that won't read any more.
 
-        A peer that has filled its window may wait for us before it reads on. So we then stop its half.
+        It raises a loss only if the program doesn't know of it: it hasn't reset the stream, and has had no error.
         """
-        earlier_error = self._write_error
+        earlier_error = self._write_error  # Only a stop that came before the end of our half is ambiguous.
         self.finish()
-        self._read_ahead = WINDOW
+        self._read_ahead = _ReadAhead.DELIVERING
         self._update()
         is_own_reset = isinstance(earlier_error, StreamClosed)
         if is_own_reset or self._may_have_read_all(earlier_error):
@@ -366,9 +381,9 @@ class ByteStream:
             self._raise_loss()
 
     def _may_have_read_all(self, error: StreamError | None) -> bool:
-        """Whether a peer without receipts has stopped our half as a handler does that has read its request.
+        """Without receipts, a stop with code 0 doesn't say whether the peer has read everything.
 
-        One that has missed bytes looks the same. So only a code, a reset or a long queue counts as a loss.
+        It counts as a success, unless our queue was full or the peer has also reset its half.
         """
         if self._has_receipts or type(error) is not StreamStopped:
             return False
@@ -385,7 +400,7 @@ class ByteStream:
             self._read_error = StreamClosed("this side has reset the stream")
             self._native.stop(code)
         self.stop(code)  # drops the buffer
-        self.readable()
+        self.became_readable()
 
     @property
     def has_ended(self) -> bool:
@@ -412,50 +427,55 @@ class ByteStream:
 
     # --- reports of the connection ----------------------------------------------------------------------------------
 
-    def readable(self) -> None:
+    def became_readable(self) -> None:
         """A woken reader fetches for itself. So an update is due only without one, or if the stream is ending."""
         if not self._wake_reader() or self._outbound is not _WRITING or self._read_error:
             self._update()
 
-    def writable(self) -> None:
+    def became_writable(self) -> None:
         self._congested = False
         self._wake_writers()
 
-    def finished(self) -> None:
+    def end_acknowledged(self) -> None:
         """QUIC has acknowledged the end of our half."""
         self._update()  # a refusal may have come in the same packet
         self._step(Event.ACKNOWLEDGED)
         if self._inbound is not _UNACCEPTED:
-            self._step(Event.ACCEPTED)
+            self._step(Event.ANSWERED)
         self._update()
 
-    def stopped(self, code: int) -> None:
-        """The peer takes no more of our half. Only a receipt says how many bytes have arrived."""
-        arrived = 0
-        if self._has_receipts and RECEIPT <= code <= RECEIPT + self._written:
-            arrived, code = code - RECEIPT, 0
-        if code == REFUSED:
+    def peer_stopped(self, code: int) -> None:
+        """The peer takes no more of our half. Without a receipt, any byte that was written may be missing."""
+        is_receipt = self._has_receipts and RECEIPT <= code <= RECEIPT + self._written
+        if is_receipt:
+            arrived = code - RECEIPT
+            self._end_writing(self._stop_error(0), is_whole=arrived == self._written)
+        elif code == REFUSED:
             self._end_writing(_refused())
         else:
-            text = f"the peer has stopped reading the stream, code {code:#x}"
-            if code == 0:
-                text = f"the stream's owner on {self.peer} has ended, or has stopped reading the stream"
-            elif code == SERVER_DOWN:
-                text = self._reset_text(code)
-            self._end_writing(StreamStopped(text, code), is_whole=arrived == self._written)
+            self._end_writing(self._stop_error(code), is_whole=not self._written)
         self._update()
+
+    def _stop_error(self, code: int) -> StreamStopped:
+        if code == 0:
+            text = f"the stream's owner on {self.peer} has ended, or has stopped reading the stream"
+        elif code == SERVER_DOWN:
+            text = self._reset_text(code)
+        else:
+            text = f"the peer has stopped reading the stream, code {code:#x}"
+        return StreamStopped(text, code)
 
     def arrived(self, data: bytes, end: int | None) -> None:
         """Take bytes of the peer's half, and its end if it has one."""
         # If the connection is gone, its next reports bring the rest of the data and the reason.
         if self._inbound is _ENDED or (not data and end in (None, GONE)):
             return
-        if end == REFUSED:
+        if end == REFUSED:  # This comes first, or the answer below would count our half as delivered.
             self._end_writing(_refused())
             self._native.reset(REFUSED)  # Erlang would take further bytes for a new stream
         if self._inbound is _UNACCEPTED:
             data = data[len(ACCEPTED) :]
-            self._step(Event.ACCEPTED)
+            self._step(Event.ANSWERED)
             self._wake_writers()
         self._received += len(data)
         self._read_this_turn += len(data)
@@ -489,7 +509,7 @@ class ByteStream:
         if self._inbound is not _ENDED:
             self._step(Event.INPUT_ENDED)
             self._read_error = self._read_error or error
-        self.readable()
+        self.became_readable()
 
     def _wake_reader(self) -> bool:
         if self._reader is None or self._reader.done():
@@ -501,7 +521,7 @@ class ByteStream:
         """Do what follows from a change: read ahead, stop the peer, wake the writers, and free an ended stream."""
         if self._stop_code is None:
             self._fetch_ahead()
-        if self._stop_code is not None:
+        if self._stop_code is not None:  # Fetching may have called ``stop``, and with it this method.
             self._stop_peer(self._stop_code)
         if not self._buffer:
             self._loan = None
@@ -512,8 +532,7 @@ class ByteStream:
     def _fetch_ahead(self) -> None:
         while self._fetch(self._read_ahead - self._buffered):
             pass
-        is_delivering = self._read_ahead == WINDOW
-        if is_delivering and self._buffered >= WINDOW:  # The peer may wait for room before it reads our half.
+        if self._buffered >= WINDOW and self._read_ahead is _ReadAhead.DELIVERING:
             self.stop(0)
 
     def _stop_peer(self, code: int) -> None:

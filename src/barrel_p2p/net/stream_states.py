@@ -1,7 +1,7 @@
 """The states of a byte stream's two halves, and their transitions. ``quic_stream.py`` drives them.
 
-An event without an entry in the table leaves its half as it is. The halves are coupled in one place: the first thing
-that arrives of the peer's half is its acceptance, which both halves wait for.
+An event without an entry in the table leaves its half as it is. Both halves wait for the peer's answer: the first thing
+that arrives of its half accepts or refuses the stream.
 """
 
 from __future__ import annotations
@@ -50,8 +50,8 @@ class Event(Enum):
     WROTE_IN_VAIN = auto()
     #: The program has reset the stream.
     RESET = auto()
-    #: The peer has accepted the stream.
-    ACCEPTED = auto()
+    #: The first byte or the end of the peer's half has arrived. A refusal fails our half before this event.
+    ANSWERED = auto()
     #: QUIC has acknowledged all bytes of our half, and its end.
     ACKNOWLEDGED = auto()
     #: The peer or the connection has ended our half, and no byte is missing.
@@ -63,7 +63,7 @@ class Event(Enum):
 
 
 INBOUND: Final[Mapping[Inbound, Mapping[Event, Inbound]]] = {
-    Inbound.UNACCEPTED: {Event.ACCEPTED: Inbound.OPEN, Event.INPUT_ENDED: Inbound.ENDED},
+    Inbound.UNACCEPTED: {Event.ANSWERED: Inbound.OPEN, Event.INPUT_ENDED: Inbound.ENDED},
     Inbound.OPEN: {Event.INPUT_ENDED: Inbound.ENDED},
     Inbound.ENDED: {},
 }
@@ -82,7 +82,7 @@ OUTBOUND: Final[Mapping[Outbound, Mapping[Event, Outbound]]] = {
         Event.RESET: Outbound.RESET,
     },
     Outbound.ACKNOWLEDGED: {
-        Event.ACCEPTED: Outbound.DELIVERED,
+        Event.ANSWERED: Outbound.DELIVERED,
         Event.ENDED_WHOLE: Outbound.DELIVERED,
         Event.ENDED_SHORT: Outbound.FAILED,
         Event.RESET: Outbound.RESET,
@@ -101,5 +101,5 @@ OUTBOUND: Final[Mapping[Outbound, Mapping[Event, Outbound]]] = {
 UNDER_WAY: Final = (Outbound.CLOSING, Outbound.ACKNOWLEDGED)
 #: Nothing that the peer does can change our half any more.
 SETTLED: Final = (Outbound.STOPPED, Outbound.DELIVERED, Outbound.FAILED, Outbound.RESET)
-#: Closing our half raises an error.
+#: A program that waits for the delivery of our half gets an error.
 UNDELIVERED: Final = (Outbound.FAILED, Outbound.RESET)

@@ -118,13 +118,13 @@ def check(sender, receiver, acknowledged):
 @pytest.mark.parametrize("is_local", [False, True], ids=["two nodes", "one node"])
 async def test_random_programs_get_the_guarantees(tmp_path, monkeypatch, is_local):
     acknowledged = []  # by QUIC, with their end
-    note_finish = ByteStream.finished
+    note_finish = ByteStream.end_acknowledged
 
     def finished(stream):
         acknowledged.append(stream)
         note_finish(stream)
 
-    monkeypatch.setattr(ByteStream, "finished", finished)
+    monkeypatch.setattr(ByteStream, "end_acknowledged", finished)
     monkeypatch.setitem(quic_connection.REPORTS, _native.STREAM_FINISHED, quic_connection._to_stream(finished))
     async with new_cluster(tmp_path, limit=100 + len(SEEDS)) as cluster:
         alice, bob = await cluster.node("alice"), await cluster.node("bob")

@@ -129,7 +129,7 @@ class _Stream:
         self._credit += size
         self._pump()
         if len(self._queue) < HIGH_WATER:
-            self.user.writable()
+            self.user.became_writable()
 
     def _got(self, data, end):
         self._unread += data
@@ -143,14 +143,14 @@ class _Stream:
             self.connection._loop.call_later(0.005, self.connection.on_stream, self.attach(), tag)
         elif self._is_awaited:
             self._is_awaited = False
-            self.user.readable()
+            self.user.became_readable()
 
     def _acknowledged(self):
         if self._phase == "ended":
             self._phase = "done"
-            self.user.finished()
+            self.user.end_acknowledged()
 
     def _stopped(self, code):
         if self._phase != "done":
             self.reset(code)
-            self.user.stopped(code)
+            self.user.peer_stopped(code)

@@ -13,7 +13,7 @@ def test_each_state_is_reached_and_none_twice():
 
 
 def test_the_peer_can_end_each_half_that_is_not_settled_and_no_other():
-    of_peer = {Event.ACCEPTED, Event.ACKNOWLEDGED, Event.ENDED_WHOLE, Event.ENDED_SHORT}
+    of_peer = {Event.ANSWERED, Event.ACKNOWLEDGED, Event.ENDED_WHOLE, Event.ENDED_SHORT}
     for state, transitions in OUTBOUND.items():
         if state in SETTLED:
             assert of_peer.isdisjoint(transitions)
