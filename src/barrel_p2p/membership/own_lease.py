@@ -1,21 +1,25 @@
 """Tells when other members may have counted this node as dead.
 
-They do that a lease after its last heartbeat has arrived. A node can't see its heartbeats arrive. It knows that they
-didn't if it has sent none for a lease, because it was paused, or if it has heard no member for a lease.
+They do that a lease after its last heartbeat has arrived. A node can't see its heartbeats arrive. It presumes that they
+did whenever it hears a member, so a path that fails in only one direction goes unnoticed here. Its lease ends if it has
+sent no heartbeat for that long, because it was *paused*, or has heard no member, because it was *isolated*.
 
 A *rival* is a member that may have gone on meanwhile, and taken over this node's partitions. The node *rejoins* when it
-is back among rivals, and its services then drop what may be stale::
+is back among rivals, and its services then drop what may be stale. Each event first checks whether the lease has ended.
+So it may take two rows of this table, as the first tick after a long pause does::
 
-    state      event                                  next state  rejoins
-    HELD       a lease without a delivered heartbeat  ALONE or CONTESTED
-    ALONE      a member is heard                      HELD        if its run was known before the silence
-    CONTESTED  a member is heard                      HELD        yes
-    CONTESTED  a tick ends a pause of a lease         WOKEN       yes (no step if all members were lost before)
-    WOKEN      a member is heard                      HELD        no
-    WOKEN      a tick                                 CONTESTED   no
+    state      event                                           next state  rejoins
+    HELD       the lease has ended, and no rival is known      ALONE       no
+    HELD       the lease has ended, and a rival is known       CONTESTED   no
+    ALONE      a member is heard                               HELD        if it has been running all along
+    CONTESTED  a member is heard                               HELD        yes
+    CONTESTED  a tick after a pause of a lease                 WOKEN       yes
+    CONTESTED  such a tick, but all members were lost earlier  CONTESTED   no
+    WOKEN      a member is heard                               HELD        no
+    WOKEN      a tick                                          CONTESTED   no, unless it follows another pause
 
-Erlang nodes give every member a lease of their own, which is shorter by default. A node in the state HELD also rejoins
-if it has let that lease run out, and is the only Python member. Other Python members renew that lease for it.
+Erlang nodes count this node as dead after a time of their own, ``TTL_MS``, which is shorter by default. If this node
+misses that time, and no other Python member sends heartbeats on its behalf, it rejoins even in the state HELD.
 """
 
 from __future__ import annotations
@@ -37,18 +41,18 @@ class LeaseState(Enum):
     CONTESTED = auto()
     """The lease has ended, and a rival was known then."""
     WOKEN = auto()
-    """As ``CONTESTED``, but the last tick has rejoined already."""
+    """The last tick has rejoined, so the first member that is heard must not cause that again. If none is heard
+    before the next tick, the silence counts as an isolation."""
 
 
 class OwnLease:
     """The times are monotonic seconds.
 
-    Invariant: ``_delivered_at <= _beat_at``.
+    Invariant: ``_confirmed_at <= _beat_at``.
 
     Attributes:
         heard_at: When a member last gave a sign of life.
-        on_rejoin: Functions to call when this node is back after the end of its lease. A node that was alone, or
-            that knows all other members to have exited, has missed nothing.
+        on_rejoin: Functions to call when this node rejoins.
     """
 
     def __init__(self, table: MembershipTable, lease_s: float, now: float) -> None:
@@ -56,17 +60,18 @@ class OwnLease:
         self._lease_s = lease_s
         self.state = LeaseState.HELD
         self.heard_at = now
-        self._beat_at = now  # The latest heartbeat of this node.
-        self._delivered_at = now  # The latest heartbeat before a member was heard. Later ones may be lost.
+        self._beat_at = now  # The latest heartbeat of this node, or its latest rejoin.
+        self._confirmed_at = now  # ``_beat_at`` when a member was last heard. Later heartbeats may be lost.
         self._erlang_beat_at: float | None = None  # The latest heartbeat for Erlang nodes, while one is a neighbour.
         self.on_rejoin: list[Callable[[], None]] = []
 
     def ticked(self, now: float, *, beat: bool) -> None:
         """Check the lease. ``beat`` says whether this tick sends a heartbeat.
 
-        Calls may be queued after a pause. So the node rejoins at once, and not when it hears a member.
+        Requests of other nodes may have queued up during a pause, and must not be served from stale state. So the node
+        rejoins at once. One that had lost all members before has no such requests, and waits until it hears one.
         """
-        # A node that has lost all members has no queued calls of theirs, so it can wait until it hears one.
+        # Both describe the time before this tick, which the steps below overwrite.
         was_isolated = self.state is not LeaseState.HELD and not self._table.has_other_members
         was_paused = now - self._beat_at >= self._lease_s
         if self.state is LeaseState.WOKEN:
@@ -79,19 +84,19 @@ class OwnLease:
             self._rejoin(now)
 
     def heard(self, node: Atom, now: float) -> None:
-        """A neighbour has given a sign of life. Its transport may do that while its event loop is blocked."""
+        """A neighbour has given a sign of life."""
         peer = self._table[node]
         if peer.is_client:
             return
         self._expire(now)
         # A firewall can make a living node look killed, so that it didn't count as a rival.
-        is_hidden_rival = self.state is LeaseState.ALONE and self._is_older_than_silence(peer)
+        is_hidden_rival = self.state is LeaseState.ALONE and self._was_known_before_silence(peer)
         must_rejoin = self.state is LeaseState.CONTESTED or is_hidden_rival
         self.state = LeaseState.HELD
         self.heard_at = now
         if must_rejoin:
             self._rejoin(now)
-        self._delivered_at = self._beat_at
+        self._confirmed_at = self._beat_at
 
     def beat_for_erlang(self, now: float) -> None:
         """This node renews its lease at its Erlang neighbours."""
@@ -108,7 +113,7 @@ class OwnLease:
 
     def _expire(self, now: float) -> None:
         """Look for rivals as soon as the lease ends, because their records are forgotten during a long isolation."""
-        if self.state is LeaseState.HELD and now - self._delivered_at >= self._lease_s:
+        if self.state is LeaseState.HELD and now - self._confirmed_at >= self._lease_s:
             has_rival = any(self._is_rival(peer) for peer in self._table)
             self.state = LeaseState.CONTESTED if has_rival else LeaseState.ALONE
 
@@ -117,11 +122,11 @@ class OwnLease:
 
     def _is_rival(self, peer: Peer) -> bool:
         has_ended = peer.has_exited or peer.was_killed
-        return self._is_older_than_silence(peer) and not peer.is_client and not has_ended
+        return self._was_known_before_silence(peer) and not peer.is_client and not has_ended
 
-    def _is_older_than_silence(self, peer: Peer) -> bool:
-        """Whether this run of a node was known when a member was last heard. A later run has taken over nothing."""
-        has_had_lease = peer.library is not None
+    def _was_known_before_silence(self, peer: Peer) -> bool:
+        """Whether a node was running when a member was last heard. One that started later has taken over nothing."""
+        has_had_lease = peer.library is not None  # Only a heartbeat tells the library.
         return has_had_lease and peer.known_since <= self.heard_at
 
     def _rejoin(self, now: float) -> None:

@@ -53,7 +53,7 @@ def test_transitions(peer_state, known_since, events, state, rejoins):
             lease.ticked(now, beat=True)
         else:
             lease.heard(PEER, now)
-        assert lease._delivered_at <= lease._beat_at
+        assert lease._confirmed_at <= lease._beat_at
     assert (lease.state, len(rejoined)) == (state, rejoins)
 
 
