@@ -1,14 +1,18 @@
 """Makes atomic calls: gives each an id, retries it until it knows the outcome, and acknowledges its reply.
 
-Read ``outgoing.py`` first, which defines key, run, pin, hold, guard and ticket. ``verdicts.py`` judges failed attempts.
+Read ``outgoing.py`` first, which defines run, pin, hold, guard and ticket. ``verdicts.py`` judges failed attempts.
 
-Invariant: while an attempt of a call can still arrive, the key has the reply of any attempt that has taken effect. So
-no call takes effect twice. Each way in which a key forgets a reply has a rule that keeps attempts from coming later:
+Invariant: while an attempt of a call can still arrive, the callee has the reply of any attempt that has taken effect.
+So no call takes effect twice. This assumes that an attempt arrives within ``MARGIN_S`` of the call's deadline, or
+never. A callee forgets a reply in three ways, and a rule keeps attempts from coming after each:
 
-1. The pin ends. No attempt begins after the call's deadline, and the pin lasts ``MARGIN_S`` longer.
-2. The reply is acknowledged. The earlier attempts of this process were ahead of the answered one in the key's mailbox.
+1. The pin ends. No attempt begins after the deadline, and the pin lasts ``MARGIN_S`` longer.
+2. The reply is acknowledged. The earlier attempts of this process were ahead of the answered one in the mailbox.
 3. The guard of a released hold ends. Only a replaced process could still make the call. So each attempt of a run first
-   checks that its process still owns its entity, and times out before a guard would end.
+   checks that its process still owns its entity. The guard outlasts the retries of one call, up to ``HOLD_S``.
+
+There is one exception. A call that drops its hold at a full callee is protected from a repeated run only as any
+external id is: while it is among the callee's most recent ones. A call with an ``idempotency_key`` keeps its hold.
 """
 
 from __future__ import annotations
@@ -24,7 +28,7 @@ from barrel_p2p.entities.atomic import wire
 from barrel_p2p.entities.atomic.acks import Acks
 from barrel_p2p.entities.atomic.outgoing import MARGIN_S, AtomicCall
 from barrel_p2p.entities.atomic.running import PinnedCall, Run, current_run
-from barrel_p2p.entities.atomic.verdicts import Verdict, final_error, judge, public_error
+from barrel_p2p.entities.atomic.verdicts import Verdict, final_error, in_doubt, judge, public_error
 from barrel_p2p.entities.atomic.wire import NOT_ATOMIC, CallHeader, digest
 from barrel_p2p.entities.keys import id_of
 from barrel_p2p.entities.record.record import HOLD_S
@@ -56,7 +60,7 @@ class AtomicCalls:
         self, to: ServerName, request: Any, names: tuple[str, ...], timeout: float | None, given_id: Any
     ) -> Any:
         if timeout is None:
-            timeout = inf  # The router sees only calls that have a timeout.
+            timeout = inf  # A call with None would bypass the router of entities.
         call = AtomicCall(to, request, names, timeout, given_id, self._header(request, given_id))
         run = current_run()
         if run is not None:
@@ -102,39 +106,48 @@ class AtomicCalls:
         call.join(run, self._context.now())
 
     async def _retry(self, call: AtomicCall) -> Any:
-        context = self._context
-        deadline = context.now() + call.retry_s
+        deadline = self._context.now() + call.retry_s
         for attempt in count(1):
             try:
-                timeout = await self._timeout_for(call, attempt, deadline)
+                await self._check_claim(call, attempt, deadline)
+                timeout = self._timeout_for(call, attempt, deadline)
                 if timeout is None:
                     break
                 return await self._attempt(call, timeout)
             except CallError as error:
                 call.may_have_run |= error.may_have_run
-                pause = BACKOFF.nth(attempt) * context.rng.uniform(0.25, 0.5)
-                verdict = judge(call, error, attempt, has_time=context.now() + pause < deadline)
+                pause = BACKOFF.nth(attempt) * self._context.rng.uniform(0.25, 0.5)
+                verdict = judge(call, error, attempt, has_time=self._context.now() + pause < deadline)
                 if verdict is Verdict.RAISE:
                     raise
                 if verdict is Verdict.RAISE_IN_DOUBT:
-                    text = f"{error._unsent_because}. An earlier attempt of the call may have taken effect"
-                    raise CallError(error.reason, text) from None
+                    raise in_doubt(error) from None
                 call.note_failure(error)
-            if verdict is Verdict.GIVE_UP:
-                break
-            if verdict is Verdict.RETRY_WITHOUT_HOLD:
-                call.hold = None
-            await context.sleep(pause)
+                if verdict is Verdict.GIVE_UP:
+                    break
+                if verdict is Verdict.RETRY_WITHOUT_HOLD:
+                    call.hold = None
+            await self._context.sleep(pause)
         raise final_error(call)
 
-    async def _timeout_for(self, call: AtomicCall, attempt: int, deadline: float) -> float | None:
-        """The timeout of an attempt. None if it must not be made, because the key may have forgotten the reply."""
+    async def _check_claim(self, call: AtomicCall, attempt: int, deadline: float) -> None:
+        """Raise unless the store confirms that the process of a call's run still owns its entity."""
+        if call.run is None:
+            return
+        entity = call.run.entity
+        # A recent answer spares the first attempt a visit to the store. The guard's margin covers its age.
+        max_age_s = MARGIN_S / 2 if attempt == 1 else 0
+        try:
+            async with self._context.timeout(deadline - self._context.now()):
+                await entity.record(max_age_s=max_age_s)
+        except TimeoutError as error:
+            what = f"{entity.activity} can't reach its own store"
+            raise StateUnavailable._unsent(TIMEOUT, what, str(error) or "it doesn't answer") from None
+
+    def _timeout_for(self, call: AtomicCall, attempt: int, deadline: float) -> float | None:
+        """The timeout of an attempt. None if it must not be made, because the callee may have forgotten the reply."""
         if call.run is None and attempt == 1:  # No time has passed.
             return call.timeout
-        if call.run is not None:
-            # A recent check spares the first attempt a visit to the store. The guard's margin covers its age.
-            max_age_s = MARGIN_S / 2 if attempt == 1 else 0
-            await self._check_claim(call.run, deadline, max_age_s)
         time_left = deadline - self._context.now()
         if time_left <= 0:  # This node has paused.
             return None
@@ -143,26 +156,17 @@ class AtomicCalls:
     async def _attempt(self, call: AtomicCall, timeout: float) -> Any:
         header = call.header
         address = id_of(call.to.name)
-        header.acknowledged = self._acks.to_carry(address, call.ticket)  # those of earlier calls to this key
+        header.acknowledged = self._acks.to_carry(address, call.ticket)  # those of earlier calls to this callee
         header.pinned_s = min(ceil(call.pinned_s), wire.MAX_PINNED_S)
         if call.run is not None:
-            header.step = call.run.count_kept()
+            header.step = call.run.count_kept()  # A callee gives more room to a run that keeps many replies.
         if call.hold is not None:
             header.pinned_s = max(header.pinned_s, HOLD_S)
-            header.step -= 1  # The step counts the run's other replies, but ``run.holds`` has this one too.
+            header.step -= 1  # The reply of this call doesn't count.
         request = ATOMIC, (wire.encode_header(header), call.given_id), call.request
         reply = await gen_call(GEN_CALL, call.to, request, timeout, self._runtime, call.names)
         self._acks.remove(address, header.acknowledged)
         return reply
-
-    async def _check_claim(self, run: Run, deadline: float, max_age_s: float) -> None:
-        """Raise unless the store has confirmed, at most ``max_age_s`` ago, that the run's process owns its entity."""
-        try:
-            async with self._context.timeout(deadline - self._context.now()):
-                await run.entity.record(max_age_s=max_age_s)
-        except TimeoutError as error:
-            what = f"{run.entity.activity} can't reach its own store"
-            raise StateUnavailable._unsent(TIMEOUT, what, str(error) or "it doesn't answer") from None
 
     def _answered(self, call: AtomicCall, reply: Any) -> None:
         """Acknowledge a reply, or leave that to the run that may ask for it again."""
@@ -170,15 +174,18 @@ class AtomicCalls:
         with suppress(EncodeError):  # The reason of a refusal on this node may be any value.
             size = len(self._context.codec.encode(reply))
         run = call.run
-        if run is None:
+        if run is None or not _leaves_reply_to(run, call):
             self._acks.add(call.to, call.ticket, size)
-        elif not run.is_open:  # A task has outlived the handler.
-            is_still_held = call.hold is not None and not run.is_stored  # The run has failed, and will be repeated.
-            if not is_still_held:
-                self._acks.add(call.to, call.ticket, size)
-        elif call.hold is not None:
-            run.reply_bytes[call.hold] = size  # The run releases its holds when it has ended for good.
-        elif not call.header.is_external:
-            run.pinned.append(PinnedCall(call.to, call.ticket, size))  # The run acknowledges these at its end.
-        else:  # The call has given up its hold (``RETRY_WITHOUT_HOLD``).
-            self._acks.add(call.to, call.ticket, size)
+        elif call.hold is None:
+            run.pinned.append(PinnedCall(call.to, call.ticket, size))
+        elif run.is_open:
+            run.reply_bytes[call.hold] = size
+
+
+def _leaves_reply_to(run: Run, call: AtomicCall) -> bool:
+    """Whether the end of the run acknowledges the reply of a call. Otherwise the call does that at once."""
+    if call.hold is not None:
+        # A task may outlive the handler. If the run wasn't stored then, it will be repeated, and needs the hold.
+        return run.is_open or not run.is_stored
+    has_dropped_hold = call.header.is_external
+    return run.is_open and not has_dropped_hold

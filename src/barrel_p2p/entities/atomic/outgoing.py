@@ -1,24 +1,26 @@
-"""One atomic call as its caller sees it: its id, and for how long the called entity must store its reply.
+"""One atomic call as its caller sees it: its id, and for how long the callee must store its reply.
 
-The called entity, or *key*, stores each reply under the id of its call. A retry then gets that reply, and doesn't take
-effect again. The key has little room, so a caller says for how long it may ask, and then *acknowledges* the reply.
+The callee stores each reply under the id of its call. A retry then gets that reply, and doesn't take effect again. The
+callee has little room. So a caller says for how long it may ask, and *acknowledges* the reply once it won't.
 
-Usually only the caller itself retries. But a call may be part of a *run*: the execution of an atomic method or of a
-reminder. After a crash, another process repeats the run, and its calls with the same ids. So there are three cases:
+Usually only the caller itself retries, until its timeout. It *pins* the reply for that time.
 
-=============================================  ======================  ========================================
-who may ask again                              the reply is kept by    the reply is acknowledged
-=============================================  ======================  ========================================
-only this caller                               a *pin*                 as soon as it has arrived
-a repetition of the run, until a known time    a pin until that time   when the run has ended for good
-a repetition of the run, at any time           a *hold*                by releasing the hold, after that end
-=============================================  ======================  ========================================
+But the caller may be a *run*: the execution of an atomic method or of a reminder. After a crash, another process
+repeats the run, perhaps much later, and repeats the ids that the program gives to its calls. So a run *holds* those
+replies until it has ended for good. Its entity stores the holds, and renews them (``holds.py``). A released hold leaves
+the reply for a *guard* time, because a replaced process may still be in the same run.
 
-A pin ends by itself, after ``pinned_s``. A hold is stored by the run's entity, which renews it (``holds.py``). After
-its release the reply stays for a *guard* time, because a replaced process may still be in the same run.
+=================================  ===========  ================  ===================
+the id                             external     kept by           acknowledged
+=================================  ===========  ================  ===================
+none given: the library makes one  no           a pin             at once
+given outside a run                yes          a pin             at once
+given in a run                     yes          a hold            at the end of a run
+derived from a run's own id        as that id   a hold or a pin   at the end of a run
+=================================  ===========  ================  ===================
 
-An id is *external* if it may be used again at any time, as an id of the program may. Several callers can share such an
-id. So each has a *ticket*, and acknowledges only that.
+An *external* id is one that a program has chosen. Several callers may share it, so each has a *ticket*, and
+acknowledges only that. The callee then still remembers its most recent external ids.
 """
 
 from __future__ import annotations
@@ -53,8 +55,8 @@ class AtomicCall(Struct):
         repeatable_s: How long that run may be repeated, if the id holds only within it.
         last_error: That of the latest attempt that has failed.
         was_rejected: An attempt has raised ``Overloaded``.
-        may_have_run: The method may have begun with an attempt, in this run or an earlier one.
-        may_have_effect: An attempt of this run may have taken effect. A refused one has run, but has no effect.
+        may_have_run: The method may have begun, in this run or an earlier one. The program's error gets this value.
+        may_have_effect_in_run: It chooses the text of that error. A refused attempt has run, but has no effect.
     """
 
     to: ServerName
@@ -69,7 +71,7 @@ class AtomicCall(Struct):
     last_error: CallError | None = None
     was_rejected: bool = False
     may_have_run: bool = False
-    may_have_effect: bool = False
+    may_have_effect_in_run: bool = False
 
     @property
     def retry_s(self) -> float:
@@ -99,32 +101,37 @@ class AtomicCall(Struct):
 
     def join(self, run: Run, now: float) -> None:
         """Become part of a run. The ticket is the same whenever that run is repeated, and differs for other runs."""
-        header = self.header
         self.run = run
-        header.is_first = run.is_first
+        self.header.is_first = run.is_first
         self.may_have_run = not run.is_first
-        is_derived = self.is_derived_from(run)
-        if is_derived:  # Another entity may run a call with the same ``request_id``, so the id needs the run's scope.
-            header.id = digest((run.scope(), self.given_id))
-            header.is_external = run.is_external
-            self.repeatable_s = max(run.pinned_until - now, 0)
-        if not header.is_external:  # A pin suffices, and the id is its own ticket.
-            header.ticket = b""
-            return
-        is_key_of_run = self.has_idempotency_key and self.given_id in run.keys
-        if is_derived or is_key_of_run:
-            # The id is unique to this run, so the ticket needs no id of the run. Stored holds depend on this formula.
-            header.ticket = digest(((run.entity.kind, run.row()), header.id))
+        if self.is_derived_from(run):
+            self._join_with_derived_id(run, now)
+        elif self.has_idempotency_key and self.given_id in run.keys:
+            self._hold_for(run, self._ticket_of_unique_id(run))
         else:
-            header.ticket = digest((run.scope(), header.id))
-        self.hold = self._new_hold()
-        run.holds[self.hold] = None
+            self._hold_for(run, digest((run.scope(), self.header.id)))
 
-    def _new_hold(self) -> Hold:
+    def _join_with_derived_id(self, run: Run, now: float) -> None:
+        """Another entity may run a call with the same ``request_id``, so this call's id also needs the run's scope."""
+        self.header.id = digest((run.scope(), self.given_id))
+        self.header.is_external = run.is_external
+        self.repeatable_s = max(run.pinned_until - now, 0)
+        if run.is_external:
+            self._hold_for(run, self._ticket_of_unique_id(run))
+        else:  # The run is repeated only until ``pinned_until``, so a pin suffices. The id is its own ticket.
+            self.header.ticket = b""
+
+    def _ticket_of_unique_id(self, run: Run) -> bytes:
+        """An id that is unique to a run needs no id of the run in its ticket. Stored holds depend on this formula."""
+        return digest(((run.entity.kind, run.row()), self.header.id))
+
+    def _hold_for(self, run: Run, ticket: bytes) -> None:
         kind, key = self.to.name
         plain_kind = kind.encode().decode()  # It may be an atom, and a hold is stored with a ``str``.
         guard_s = min(ceil(self.retry_s + MARGIN_S), HOLD_S)
-        return Hold(plain_kind, Key(key).row(), self.header.ticket, guard_s)
+        self.header.ticket = ticket
+        self.hold = Hold(plain_kind, Key(key).row(), ticket, guard_s)
+        run.holds[self.hold] = None
 
     def note_failure(self, error: CallError) -> None:
         self.last_error = error.with_traceback(None)
@@ -132,5 +139,5 @@ class AtomicCall(Struct):
             self.was_rejected = True
         is_without_effect = isinstance(error, Refused) or error._unsent_because
         if not is_without_effect:
-            self.may_have_effect = True
+            self.may_have_effect_in_run = True
             self.header.is_first = False

@@ -26,8 +26,8 @@ class Verdict(Enum):
 
     RETRY = auto()
     RETRY_WITHOUT_HOLD = auto()
-    """The key is full. One run may make any number of calls with the program's own ids, so they can't all be held.
-    The call goes on as if it were outside a run."""
+    """The callee is full. One run may make any number of calls with the program's own ids, so they can't all be held.
+    The call drops its hold, if it has one, and only pins its reply."""
     GIVE_UP = auto()
     """Raise an error that sums up all attempts."""
     RAISE = auto()
@@ -46,12 +46,12 @@ def judge(call: AtomicCall, error: CallError, attempt: int, *, has_time: bool) -
         return Verdict.RAISE if is_only_timeout else Verdict.GIVE_UP
     if error.reason != (RETRY, wire.FULL):
         return Verdict.RETRY
-    if _fills_key_alone(call):
+    if _fills_callee_alone(call):
         return Verdict.GIVE_UP
     return Verdict.RETRY if call.has_idempotency_key else Verdict.RETRY_WITHOUT_HOLD
 
 
-def _fills_key_alone(call: AtomicCall) -> bool:
+def _fills_callee_alone(call: AtomicCall) -> bool:
     """Whether the replies of a call's own run leave no room for it, so that waiting is in vain."""
     run = call.run
     if run is None:
@@ -76,6 +76,12 @@ def _is_retryable(error: CallError) -> bool:
     return isinstance(error, (CallTimeout, NodeDown, NoProc)) or (type(reason) is Atom and reason in _RETRY_AFTER)
 
 
+def in_doubt(unsent: CallError) -> CallError:
+    """The error of an attempt that was not sent, after one that was."""
+    text = f"{unsent._unsent_because}. An earlier attempt of the call may have taken effect"
+    return CallError(unsent.reason, text)
+
+
 def final_error(call: AtomicCall) -> CallError:
     """Sum up all attempts. The last error may say "not sent", which need not hold for the earlier ones."""
     last = call.last_error or CallTimeout(TIMEOUT)
@@ -88,7 +94,7 @@ def final_error(call: AtomicCall) -> CallError:
     if is_full:
         what = f"{call.to!r} has no room for another reply"
         why = f"{why}. {replies.describe_limit(is_held=call.hold is not None)}"
-    if not call.may_have_effect and (isinstance(last, Overloaded) or is_full):
+    if not call.may_have_effect_in_run and (isinstance(last, Overloaded) or is_full):
         return Overloaded._unsent(TIMEOUT, what, why)
     text = f"{what}, and the call may have taken effect. Its last attempt: {why}"
     if call.was_rejected and not isinstance(last, Overloaded):  # A late retry may be admitted, and then time out.
