@@ -11,10 +11,10 @@ So it may take two rows of this table, as the first tick after a long pause does
     state      event                                           next state  rejoins
     HELD       the lease has ended, and no rival is known      ALONE       no
     HELD       the lease has ended, and a rival is known       CONTESTED   no
-    ALONE      a member is heard                               HELD        if it has been running all along
+    ALONE      a member is heard                               HELD        if it knew that member before
     CONTESTED  a member is heard                               HELD        yes
     CONTESTED  a tick after a pause of a lease                 WOKEN       yes
-    CONTESTED  such a tick, but all members were lost earlier  CONTESTED   no
+    CONTESTED  such a tick, but it was isolated before         CONTESTED   no
     WOKEN      a member is heard                               HELD        no
     WOKEN      a tick                                          CONTESTED   no, unless it follows another pause
 
@@ -84,7 +84,7 @@ class OwnLease:
             self._rejoin(now)
 
     def heard(self, node: Atom, now: float) -> None:
-        """A neighbour has given a sign of life."""
+        """A neighbour has given a sign of life. It counts as a member unless it is a client."""
         peer = self._table[node]
         if peer.is_client:
             return
@@ -104,7 +104,7 @@ class OwnLease:
         self._erlang_beat_at = now
         if has_lapsed and not self._has_python_peer():
             self._expire(now)
-            if self.state is LeaseState.HELD:  # Otherwise its own lease has ended too, and that is reported.
+            if self.state is LeaseState.HELD:  # Otherwise ``ticked`` or ``heard`` decides whether to rejoin.
                 self._rejoin(now)
 
     def lost_erlang_neighbours(self) -> None:
@@ -126,7 +126,7 @@ class OwnLease:
 
     def _was_known_before_silence(self, peer: Peer) -> bool:
         """Whether a node was running when a member was last heard. One that started later has taken over nothing."""
-        has_had_lease = peer.library is not None  # Only a heartbeat tells the library.
+        has_had_lease = peer.library is not None  # A peer's first heartbeat sets that field.
         return has_had_lease and peer.known_since <= self.heard_at
 
     def _rejoin(self, now: float) -> None:

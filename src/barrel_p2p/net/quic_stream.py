@@ -52,9 +52,9 @@ _WRITING: Final = Outbound.OPEN
 
 Buffer = bytes | bytearray | memoryview
 
-#: What ``RawStream.read`` reports in place of the code of a reset.
-FINISHED: Final = -1
-GONE: Final = -2
+# What ``RawStream.read`` reports in place of the code of a reset:
+FINISHED: Final = -1  # The peer has ended its half normally.
+GONE: Final = -2  # The connection has ended. ``keep_rest`` and ``lost`` follow.
 
 
 class _ReadAhead(IntEnum):
@@ -101,7 +101,7 @@ class ByteStream:
 
     1. ``_buffered`` is the size of ``_buffer``, and at most ``_received``.
     2. Once ``_stop_code`` is set, the buffer stays empty, and ``_read_error`` is set. The peer's half is then stopped
-       as soon as it is accepted. An earlier stop would make QUIC drop the acceptance or the refusal.
+       as soon as it is accepted, or by a reset. An earlier stop would make QUIC drop the acceptance or the refusal.
     3. ``_write_error`` is None until our half is settled. It is then set, unless QUIC has acknowledged the end.
     4. Our half is ``ACKNOWLEDGED`` only while the peer's half is ``UNACCEPTED``.
     5. Neither error is replaced, except by the program's own reset.
@@ -254,7 +254,7 @@ class ByteStream:
         return pieces
 
     def _fetch(self, size: int) -> bool:
-        """Move bytes from the extension to the buffer. Return whether any came. If not, it reports the next ones."""
+        """Move bytes from the extension to the buffer. Return False if none came: ``became_readable`` follows then."""
         if size <= 0 or self._inbound is _ENDED:
             return False
         if self._inbound is _UNACCEPTED:
@@ -369,7 +369,7 @@ class ByteStream:
 
         It raises a loss only if the program doesn't know of it: it hasn't reset the stream, and has had no error.
         """
-        earlier_error = self._write_error  # Only a stop that came before the end of our half is ambiguous.
+        earlier_error = self._write_error  # A stop that comes after ``finish`` is judged by the wait below.
         self.finish()
         self._read_ahead = _ReadAhead.DELIVERING
         self._update()
@@ -440,7 +440,7 @@ class ByteStream:
         """QUIC has acknowledged the end of our half."""
         self._update()  # a refusal may have come in the same packet
         self._step(Event.ACKNOWLEDGED)
-        if self._inbound is not _UNACCEPTED:
+        if self._inbound is not _UNACCEPTED:  # The answer has come already, or none is expected.
             self._step(Event.ANSWERED)
         self._update()
 

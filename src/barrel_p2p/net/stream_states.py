@@ -1,7 +1,7 @@
 """The states of a byte stream's two halves, and their transitions. ``quic_stream.py`` drives them.
 
-An event without an entry in the table leaves its half as it is. Both halves wait for the peer's answer: the first thing
-that arrives of its half accepts or refuses the stream.
+An event without an entry in the table leaves its half as it is. With receipts, both halves wait for the peer's answer:
+the first thing that arrives of its half accepts or refuses the stream. Without them, a stream counts as accepted.
 """
 
 from __future__ import annotations

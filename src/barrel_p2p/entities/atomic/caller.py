@@ -8,8 +8,8 @@ never. A callee forgets a reply in three ways, and a rule keeps attempts from co
 
 1. The pin ends. No attempt begins after the deadline, and the pin lasts ``MARGIN_S`` longer.
 2. The reply is acknowledged. The earlier attempts of this process were ahead of the answered one in the mailbox.
-3. The guard of a released hold ends. Only a replaced process could still make the call. So each attempt of a run first
-   checks that its process still owns its entity. The guard outlasts the retries of one call, up to ``HOLD_S``.
+3. The guard of a released hold ends. Only a replaced process could still make the call. So each attempt of such a call
+   first checks that its process still owns its entity. The guard outlasts the call's retries, up to a day.
 
 There is one exception. A call that drops its hold at a full callee is protected from a repeated run only as any
 external id is: while it is among the callee's most recent ones. A call with an ``idempotency_key`` keeps its hold.
@@ -183,9 +183,12 @@ class AtomicCalls:
 
 
 def _leaves_reply_to(run: Run, call: AtomicCall) -> bool:
-    """Whether the end of the run acknowledges the reply of a call. Otherwise the call does that at once."""
+    """Whether the end of the run acknowledges the reply of a call. Otherwise the call does that at once.
+
+    A run is open until its handler returns, and a call in a task may end later. A run whose result isn't stored by then
+    will be repeated, so its hold stays.
+    """
     if call.hold is not None:
-        # A task may outlive the handler. If the run wasn't stored then, it will be repeated, and needs the hold.
         return run.is_open or not run.is_stored
     has_dropped_hold = call.header.is_external
     return run.is_open and not has_dropped_hold

@@ -21,6 +21,9 @@ derived from a run's own id        as that id   a hold or a pin   at the end of 
 
 An *external* id is one that a program has chosen. Several callers may share it, so each has a *ticket*, and
 acknowledges only that. The callee then still remembers its most recent external ids.
+
+``idempotency_key()`` makes an id that is unique to a run, and the same in each repetition. ``run.keys`` has those of
+this run. A key of another run counts as any given id, except that no key ever drops its hold.
 """
 
 from __future__ import annotations
@@ -52,11 +55,12 @@ class AtomicCall(Struct):
         given_id: The id that the program has chosen, or None.
         run: The run that would repeat this call with the same id.
         hold: It exists while the reply is to be held for that run.
-        repeatable_s: How long that run may be repeated, if the id holds only within it.
+        repeatable_s: For a derived id, how much longer that run may be repeated. Otherwise 0.
         last_error: That of the latest attempt that has failed.
         was_rejected: An attempt has raised ``Overloaded``.
         may_have_run: The method may have begun, in this run or an earlier one. The program's error gets this value.
-        may_have_effect_in_run: It chooses the text of that error. A refused attempt has run, but has no effect.
+        may_have_effect_in_run: An attempt may have taken effect, not counting refused ones and earlier runs. It
+            chooses the class and the text of that error.
     """
 
     to: ServerName

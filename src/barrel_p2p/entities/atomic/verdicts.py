@@ -67,7 +67,10 @@ def _fills_callee_alone(call: AtomicCall) -> bool:
 
 
 def _is_retryable(error: CallError) -> bool:
-    """Whether a retry may have another outcome. A fault of the method itself would only happen again."""
+    """Whether a retry may have another outcome. A fault of the method itself would only happen again.
+
+    ``Overloaded`` is a ``CallTimeout``, and ``StateUnavailable`` is retried by its reason.
+    """
     if isinstance(error, Refused) or error.reason is NOT_RUNNING:
         return is_signal(error.reason, RETRY, 2)
     reason = error.reason
