@@ -213,6 +213,19 @@ async def test_an_erlang_member_confirms_a_flush(cluster, as_neighbour):
         assert theirs.contents() == {}
 
 
+async def test_a_write_from_before_a_join_reaches_the_other_erlang_neighbours(cluster):
+    """No broadcast has it, and the anti-entropy of an Erlang node may know none of its neighbours."""
+    alice = await cluster.node("alice")
+    await alice.maps.open("limits", anti_entropy_ms=3_600_000).synced()
+    async with ForeignNode(ERL, cookie=COOKIE) as erl, ForeignNode("late@127.0.0.1", cookie=COOKIE) as late:
+        theirs = erl.library.open_map("limits")
+        await meet(alice, erl)
+        await until(lambda: theirs.requests)
+        late.library.open_map("limits").replica.put(1, 1, now_ms())
+        await meet(alice, late)
+        await until(lambda: theirs.contents() == {1: 1})
+
+
 async def test_a_copy_on_a_node_that_is_no_neighbour_is_found(cluster, monkeypatch):
     monkeypatch.setattr("barrel_p2p.maps.erlang_copies.POLL_S", 0.05)
     monkeypatch.setattr("barrel_p2p.membership.erlang.leases.TTL_MS", 60_000)

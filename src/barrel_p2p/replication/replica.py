@@ -30,9 +30,9 @@ A new replica of a map first pulls the state from one neighbour (``pulls``). Tom
 that need them (``MapState.shares_tombstones``), and in answer to a removed value.
 
 Entries that arrive by a round were not broadcast, so other replicas may lack them too. The replica therefore soon
-compares with its other peers. Rounds don't get past a node without the replica. So a map that only some nodes have
-open also has *partners* (``maps/holders.py``). A partner is dialled only if this copy has changed since both were
-equal.
+compares with its other peers, and sends the new entries of a map to its Erlang neighbours. Rounds don't get past a node
+without the replica. So a map that only some nodes have open also has *partners* (``maps/holders.py``). A partner is
+dialled only if this copy has changed since both were equal.
 
 Departures from the Erlang library, beside the digests:
 
@@ -555,10 +555,19 @@ class Replica(TableMachine[Event, Action]):
         self._pulls.heard(peer, self._now)
         if self._map is not None and applied.merged:
             self._spread_soon()
+            self._pass_on_to_erlang(peer, applied.merged)
         elif self._map is None and (applied.changes or applied.merged):
             self.may_know_more = True
         self._out += [SendTo(peer, message) for message in self._syncs(iter(applied.corrections))]
         self._follow_up(applied)
+
+    def _pass_on_to_erlang(self, source: Atom, news: list[Any]) -> None:
+        """Erlang neighbours take no part in rounds. The first copy of a replica is no news to them."""
+        if not (self._has_holders and self.is_complete):
+            return
+        for name, peer in self._peers.items():
+            if not peer.python and name != source:
+                self._send(name, self._syncs(iter(news)))
 
     def _digest(self, peer: Atom, ours: Comparable, number: Any, root: Any, vector: Any) -> None:
         if vector is not None:
