@@ -173,6 +173,9 @@ class ErlangDisconnects(PeerListener, NodeService):
     async def _lacks_channel(self, node: Atom, erlang: Atom) -> bool:
         """Ask the present run of a node, and dial it if necessary. A node that is only silent may have the channel."""
         try:
+            # A call that waited for a failed dial would be logged as a lost message of the program.
+            if self._context.channel(node) is None and not await self._context.ping(node, TIMEOUT_S):
+                return self._membership.table[node].is_not_listening
             connected = await self._context.rpc(node, "erlang", "nodes", [], TIMEOUT_S)
         except BarrelError:
             return self._membership.table[node].is_not_listening
