@@ -122,7 +122,7 @@ async def test_the_error_of_a_stream_that_does_not_open_names_the_limit_of_erlan
     async with ForeignNode(ERL, cookie=COOKIE) as erl:
         channel = await connect(alice, erl)
         channel.wire.mute = True
-        with pytest.raises(TimeoutError, match="An Erlang node allows 83 streams, and each reset takes one place"):
+        with pytest.raises(TimeoutError, match="An Erlang node allows 82 streams, and each reset takes one place"):
             await alice.streams.open("log", ERL, timeout=0.01)
 
 

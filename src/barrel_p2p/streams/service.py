@@ -63,8 +63,8 @@ DRAIN_S: Final = 20.0  # for streams when the node stops. An endless feed must n
 IDLE_S: Final = 5.0  # the same while no bytes move or wait; as for running calls
 POLL_S: Final = 0.01
 OPEN_S: Final = 10.0
-#: The Erlang library lets a peer open 100 streams, and the distribution takes 17 of them.
-ERLANG_STREAMS: Final = 83
+#: The Erlang library lets a peer open 100 streams. The distribution takes 17, and this node keeps one open.
+ERLANG_STREAMS: Final = 82
 _NEEDS_QUIC: Final = 'streams need QUIC: this node speaks TCP; use proto_dist="barrel_p2p" on both nodes'
 
 
@@ -443,7 +443,8 @@ def _why_none_opens(kernel: Kernel, name: Atom, channel: Channel | None) -> str:
     if not channel.is_python:
         return (
             f"the peer doesn't answer, or has reached its limit. An Erlang node allows {ERLANG_STREAMS} streams, and "
-            "each reset takes one place until the connection ends. Close some streams, or disconnect"
+            "each reset takes one place until the connection ends. Close some streams, or disconnect. On a new "
+            "connection, allow a second for the first stream"
         )
     return (
         f"the peer doesn't answer, or has reached its limit of about {_quic(channel).max_streams} open streams. "
