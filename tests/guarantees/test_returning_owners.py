@@ -104,13 +104,14 @@ async def test_a_selective_receive_finds_the_release(world):
     assert what == "released"
 
 
-@pytest.mark.parametrize("paused", [0, 1], ids=["owner", "its only peer"])
+@pytest.mark.parametrize(("paused", "seconds"), [(0, 5.9), (1, 7.5)], ids=["owner", "its only peer"])
 @story
-async def test_a_pause_within_the_lease_changes_nothing(world, paused):
+async def test_a_pause_within_the_lease_changes_nothing(world, paused, seconds):
+    """The owner may have had no sign for two heartbeats that its own arrive, so it can count on 60 % of its lease."""
     hosts = await world.cluster(2)
     cache = await Cached.start(hosts[0], hosts[0])
     for _ in range(4):
-        hosts[paused].block(7.5)
+        hosts[paused].block(seconds)
         await asyncio.sleep(12.7)
     assert await cache.values() == {"old"}
 

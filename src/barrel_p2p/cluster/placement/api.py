@@ -85,7 +85,7 @@ class Placement:
         partition))``. Partitions that the node owns already are not reported.
 
         A node that was frozen or cut off for a whole lease releases its partitions when it is back, and acquires them
-        again at once. A pause of about 70 % of the lease may be enough. These messages go ahead of the others in the
+        again at once. A pause of over 60 % of the lease may be enough. These messages go ahead of the others in the
         mailbox.
         """
         self._subscribers.add(current_process())
