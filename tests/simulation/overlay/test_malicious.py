@@ -122,12 +122,21 @@ def test_tables_are_found_by_walking_and_one_that_grows_is_told() -> None:
 @pytest.mark.slow
 def test_all_tables_with_a_bound_exist() -> None:
     """The bound of a renamed table would have no effect."""
+
+    async def remove_a_key(node):  # Some tables begin with the first tombstone.
+        shared = node.maps.open("shared")
+        shared["gone"] = 1
+        del shared["gone"]
+
     cluster = Nodes(minutes(1), 1)
     with cluster.running():
         for number in range(4):
             cluster.start(f"n{number}@sim")
         cluster.users.use(30_000)
         cluster.clock.run(30_000)
+        member = cluster.members["n0@sim"]
+        member.run(remove_a_key, member.node)
+        cluster.clock.run(30_100)
         cluster.measure()
     found = cluster.growth.samples[-1]
     ends = [end.removesuffix("[]") for end in cluster.bounds()]  # An empty table has no inner ones.
