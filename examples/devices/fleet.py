@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+from contextlib import suppress
 
 from devices import SILENCE, Device
 
@@ -25,4 +26,5 @@ async def main() -> None:
         await asyncio.gather(*map(beat, range(DEVICES)))
 
 
-asyncio.run(main())
+with suppress(KeyboardInterrupt):
+    asyncio.run(main())
