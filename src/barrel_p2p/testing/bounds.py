@@ -14,6 +14,7 @@ from barrel_p2p.cluster.election.service import CANDIDATES
 from barrel_p2p.cluster.election.voter import MAX_BALLOTS
 from barrel_p2p.cluster.reminders.copy import REMINDERS
 from barrel_p2p.cluster.reminders.runs import STALE
+from barrel_p2p.entities.hosts.views import QUESTIONS_PER_HOST
 from barrel_p2p.groups.service import GROUPS
 from barrel_p2p.maps.map import PREFIX
 from barrel_p2p.membership.owned_map import MAX_GONE
@@ -110,6 +111,7 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         "._fences": MAX_FENCES,
         "._ballots": MAX_BALLOTS,
         "_voter._waiting": MAX_BALLOTS,
+        "views._support._questions": QUESTIONS_PER_HOST * nodes,
         "._alarms": 2 * MAX_ENTRIES + STALE,
         "._jobs": MAX_ENTRIES,
         "._index.of_node[]": MAX_ENTRIES,

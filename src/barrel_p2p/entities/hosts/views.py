@@ -52,6 +52,7 @@ from barrel_p2p.term.keys import key_hash, term_key
 from barrel_p2p.term.types import Atom
 
 REPEAT_S: Final = 1.0  # The retry interval of questions. A lost channel may have taken the first one.
+QUESTIONS_PER_HOST: Final = 4 * RENEWALS  # Answers to older questions no longer count.
 ANSWER_S: Final = 2 * REPEAT_S  # How long an answer keeps a host without a lease in the view.
 SUPPORT_ENDS: Final = "support ends"
 TICK: Final = "tick"
@@ -275,7 +276,7 @@ class Views:
         question = 0
         if asks:
             self._question = question = self._question + 1
-            self._support.ask(question, now, remember=4 * RENEWALS * max(len(self.members), 1))
+            self._support.ask(question, now, remember=QUESTIONS_PER_HOST * max(len(self.members), 1))
             if peer is not None:
                 peer.waited_s, peer.asked_at = peer.unanswered_s(now), now
         theirs = compress(self.started, map(node.__eq__, self._owners))
