@@ -64,6 +64,8 @@ def test_a_name_given_to_a_process_of_a_node_that_joins_stays(mesh: bool, seed: 
     world = GlobalWorld(seed, "ab", mesh=mesh)
     user, owner = world.rng.sample(list(world.members.values()), 2)
     world.connect(user.name, owner.name)
+    while owner.name not in user.peers:  # The process of a node without a connection gets no name.
+        world.run(0.001)
     world.run(world.rng.random())
     pid = owner.spawn()
     op = user.register(nth(seed), pid)
