@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import cProfile
+import gc
 import sys
 import tracemalloc
 from collections.abc import Awaitable, Callable
@@ -53,6 +54,8 @@ def work_of(function: Callable[[], object]) -> Work:
     def count(frame: object, event: str, argument: object) -> None:
         work.calls += event in ("call", "c_call")
 
+    was_collecting = gc.isenabled()
+    gc.disable()  # A collection would add its callbacks and the finalizers of other tests.
     tracemalloc.start()
     sys.setprofile(count)
     try:
@@ -61,6 +64,8 @@ def work_of(function: Callable[[], object]) -> Work:
         sys.setprofile(None)
         work.peak_bytes = tracemalloc.get_traced_memory()[1]
         tracemalloc.stop()
+        if was_collecting:
+            gc.enable()
     return work
 
 
