@@ -36,7 +36,9 @@ FILES: dict[str, dict[str, str]] = {
     "cluster/registry/test_calls_by_name.py": {},
     "cluster/registry/test_pools.py": {},
     "cluster/registry/test_registry.py": {},
-    "cluster/streams/test_streams.py": {},
+    "cluster/streams/test_streams.py": {
+        "test_a_peer_without_receipts_may_answer_and_return": "On a slow machine, timeout(0) cancels its write unsent.",
+    },
     "cluster/test_restarted_init.py": {},
     "cluster/test_returned_exports.py": {},
     "guarantees/test_deposed_leaders.py": {},
