@@ -65,6 +65,13 @@ def closed_ports() -> None:
         pytest.skip("Wine reports no closed UDP ports")
 
 
+@pytest.fixture
+def tcp_resets() -> None:
+    """For a test that tells the reset of a TCP connection from its orderly end."""
+    if WINE:
+        pytest.skip("Wine ends a TCP connection in order, whatever SO_LINGER says")
+
+
 def lacking(what: str) -> NoReturn:
     if os.environ.get("TEST_NO_SKIPS"):
         pytest.fail(f"{PREFIX}{what}, and TEST_NO_SKIPS forbids skipping the test")

@@ -219,6 +219,7 @@ async def test_long_last_words_wait_for_a_slow_reader(nodes, sockets, port, size
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("tcp_resets")
 async def test_a_download_is_cut_even_if_a_write_has_got_the_reset(nodes, sockets, port):
     """The system reports a reset once. A read after that write finds an ordinary end."""
     near, far = nodes
@@ -342,6 +343,7 @@ class Program:
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("tcp_resets")
 async def test_random_programs_see_an_end_only_after_all_bytes_and_leave_nothing_behind(nodes, sockets, port, caplog):
     for seed in seeds(60):
         print("seed", seed)
@@ -413,6 +415,7 @@ async def test_a_block_ends_beside_a_hung_node_and_few_connections_wait_for_it(c
 
 
 @pytest.mark.parametrize("who", ["near", "far"])
+@pytest.mark.usefixtures("tcp_resets")
 async def test_a_stop_cuts_no_download_in_silence(cluster, sockets, who):
     near, far = (Node(f"{name}@127.0.0.1", **cluster.options(name)) for name in ("near", "far"))
     async with far, near, near.streams.forward("server", far.name) as port:
@@ -463,6 +466,7 @@ async def test_the_end_of_the_block_delivers_what_a_client_has_finished(nodes, s
 
 
 @pytest.mark.parametrize("how", ["returns", "raises", "is cancelled"])
+@pytest.mark.usefixtures("tcp_resets")
 async def test_the_end_of_the_block_resets_open_connections_and_frees_the_port(nodes, sockets, monkeypatch, how):
     monkeypatch.setattr(ports, "CLOSING_S", 0.01 if how == "returns" else 1000)
     near, far = nodes
@@ -499,6 +503,7 @@ async def test_a_port_outlives_a_lack_of_descriptors(sockets, port, caplog, monk
 # --- who may use what -------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.usefixtures("tcp_resets")
 async def test_only_the_named_nodes_reach_the_server(cluster, nodes, sockets, caplog):
     _, far = nodes
     other = await cluster.node("other")
@@ -521,6 +526,7 @@ async def test_a_client_may_match_too(cluster, sockets):
         assert await echoes(*await sockets.pair(port))
 
 
+@pytest.mark.usefixtures("tcp_resets")
 async def test_the_end_of_an_offer_leaves_its_connections_open(nodes, sockets, port):
     _, far = nodes
     ends = await sockets.pair(port)
@@ -531,6 +537,7 @@ async def test_the_end_of_an_offer_leaves_its_connections_open(nodes, sockets, p
     assert await echoes(*ends)
 
 
+@pytest.mark.usefixtures("tcp_resets")
 async def test_a_server_that_is_down_costs_each_visitor_its_connection_and_the_log_one_line(nodes, sockets, caplog):
     near, far = nodes
     address = ("127.0.0.1", reserve_port())
@@ -599,6 +606,7 @@ async def test_a_socket_outlives_its_handler_and_its_block(nodes, sockets):
 
 
 @pytest.mark.parametrize("cause", ["the peer resets", "this side resets", "the connection ends", "a refusal"])
+@pytest.mark.usefixtures("tcp_resets")
 async def test_a_stream_that_breaks_resets_its_socket(nodes, sockets, caplog, cause):
     near, far = nodes
     near.streams.register_acceptor("socket", self_pid())
