@@ -131,6 +131,14 @@ def orders(stage: Stage) -> None:
     assert paid == gone == spent / 10 > 0
 
 
+def devices(stage: Stage) -> None:
+    stage.environ |= {"BARREL_COOKIE": COOKIE, "SILENCE": "30", "DEVICES": "1"}
+    host = stage.start(*BARREL, "start", "one@127.0.0.1", "--app", "devices:Device")
+    line_with(host, " is up")
+    stage.run("fleet.py")
+    line_with(host, "device-0 is offline")
+
+
 def demo_with_exact_output(stage: Stage) -> None:
     assert stage.run("demo.py") in stage.program.promised
 
@@ -256,6 +264,7 @@ STORIES: dict[str, Callable[[Stage], None]] = {
     "examples/chat": chat,
     "examples/demo": demo,
     "examples/deploy": deploy,
+    "examples/devices": devices,
     "examples/django": django,
     "examples/fleet": fleet,
     "examples/orders": orders,
