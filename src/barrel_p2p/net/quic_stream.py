@@ -391,7 +391,7 @@ class ByteStream:
 
     def reset(self, code: int) -> None:
         """End both halves at once, and drop their data."""
-        if self._outbound not in (Outbound.DELIVERED, Outbound.RESET):
+        if Event.RESET in OUTBOUND[self._outbound]:
             self._step(Event.RESET)
             self._write_error = StreamClosed("this side has reset the stream")
             self._native.reset(code)
