@@ -13,7 +13,7 @@ from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.support.waiting import wait_until
 
 
-class Isolation:
+class ClientIsolation:
     """A member never counts as isolated, because the last survivor of a cluster must go on with its work at once.
 
     Args:

@@ -14,7 +14,7 @@ from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.membership.joining import events
 from barrel_p2p.membership.joining.file import FILE, MembersFile
-from barrel_p2p.membership.joining.isolation import Isolation
+from barrel_p2p.membership.joining.isolation import ClientIsolation
 from barrel_p2p.membership.joining.machine import GRACE, Joining, is_seed
 from barrel_p2p.membership.joining.redials import Redials
 from barrel_p2p.membership.path_checks import PROBE_S
@@ -57,7 +57,7 @@ class JoiningService(Driver, PeerListener, NodeService):
         self._overlay = overlay
         self._membership = membership
         self.redials = Redials(kernel, overlay, membership)
-        self.isolation = Isolation(kernel, overlay, SETTLE_S)
+        self.isolation = ClientIsolation(kernel, overlay, SETTLE_S)
         self._file = MembersFile(kernel.disk)
         self._former = self._file.load() if is_seed(kernel.name, contacts) else ()
         is_upgraded = is_seed(kernel.name, contacts) and self._file.is_missing and has_run
