@@ -147,7 +147,9 @@ async def test_erlang_drops_the_channel_to_a_run_that_is_replaced_at_once_and_ke
     await until(lambda: watcher.library.services() == [("db", VICTIM)])
 
 
-async def test_erlang_drops_the_channel_to_a_killed_node_that_no_python_node_was_connected_to(cluster, erlang, watcher):
+async def test_erlang_drops_the_channel_to_a_killed_node_that_no_python_node_was_connected_to(
+    cluster, erlang, watcher, caplog
+):
     victim = await erlang("victim")
     alice = await cluster.node("alice", peers={VICTIM: victim.address})
     await meet(alice, watcher)
@@ -155,6 +157,7 @@ async def test_erlang_drops_the_channel_to_a_killed_node_that_no_python_node_was
     await victim.kill()
     watcher.library.tell_members(alice.name, VICTIM)
     await until(lambda: watcher.library.channels.nodes() == [alice.name])
+    assert "messages lost" not in caplog.text, "the program has sent nothing"
 
 
 @pytest.mark.parametrize("is_slow", [False, True])
