@@ -113,6 +113,7 @@ async def test_the_epmd_of_each_address_is_asked(cluster, epmd, first_knows_the_
         assert web.nodes() == [SEED]
 
 
+@pytest.mark.slow
 async def test_a_silent_second_address_does_not_hold_back_a_refusal(cluster):
     port = reserve_port()
     async with (
@@ -125,6 +126,7 @@ async def test_a_silent_second_address_does_not_hold_back_a_refusal(cluster):
                 await asyncio.wait_for(web.connect(SEED), 30)
 
 
+@pytest.mark.slow
 async def test_a_silent_second_epmd_does_not_hold_back_the_answer_of_the_first(cluster, epmd):
     options = {"proto_dist": "inet_tcp", "epmd_port": epmd.port, "setup_timeout_ms": NEVER_MS}
     async with (

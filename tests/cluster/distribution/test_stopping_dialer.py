@@ -9,6 +9,7 @@ from harness.internals import kernel_of
 from harness.waiting import until
 
 
+@pytest.mark.slow
 async def test_a_dialer_that_stops_during_the_handshake_causes_no_warning(cluster, monkeypatch, caplog):
     def stop(dialing, *_):
         dialing.connection.close(0, STOPPING)

@@ -49,6 +49,7 @@ async def work_in(place, has_exited):
 
 
 @pytest.mark.newest_python
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("place", "handler"),
     [("plain", uninstalling), ("concurrent", deleting), ("reminder", partial(lambda code, *_: sys.exit(code), 7))],

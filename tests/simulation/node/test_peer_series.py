@@ -15,6 +15,7 @@ def series_by_peer(node):
     return [values for metric in metrics if "peer" in metric.instrument.attributes for values in metric.series]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3, first=1, for_release=100))
 def test_no_count_is_reported_twice_and_no_client_has_a_series(seed, monkeypatch):
     monkeypatch.setattr(readings, "MAX_PEERS", 2)

@@ -168,6 +168,7 @@ async def test_old_claims_go_on_saving_while_the_roster_grows_above_a_floor(worl
     assert len(store_of(first).machine.roster.present.members) == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rise", [1, 5])
 @story
 async def test_nothing_but_another_claim_makes_a_renewal_fail(world, rise):

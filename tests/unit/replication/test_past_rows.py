@@ -93,6 +93,7 @@ def random_rows(rng: Random) -> list[Any]:
     return rows
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(40, for_release=2000))
 def test_each_round_teaches_what_the_whole_vectors_would(seed: int) -> None:
     rng = Random(seed)
