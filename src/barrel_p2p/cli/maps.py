@@ -61,13 +61,13 @@ async def run(arguments: argparse.Namespace) -> None:
         await visitor.node.join(visitor.target)
         copy = visitor.node.maps.open(arguments.map, **_NO_LIMITS)
         await copy.synced()
-        await _require_member(visitor.node, copy)
+        member = await _find_member(visitor.node, copy)
         if arguments.action == "maps show":
             shown = copy if key is _ABSENT else _value_of(copy, key)
             print(_whole_json(shown) if arguments.json else show(shown))
         else:
             was_absent = value is _ABSENT and key not in copy
-            member = await _change(visitor.node, copy, key, value)
+            member = await _change(visitor.node, copy, key, value) or member
             print(f"the map had no key {show(key)}" if was_absent else f"{member} has the change", file=sys.stderr)
 
 
@@ -78,9 +78,11 @@ def _whole_json(value: Any) -> str:
     return text
 
 
-async def _require_member(node: Node, copy: ReplicatedMap) -> None:
-    if await node._service(MapsService).syncing.find_member(copy.name, copy._replica) is None:
+async def _find_member(node: Node, copy: ReplicatedMap) -> Atom:
+    member = await node._service(MapsService).syncing.find_member(copy.name, copy._replica)
+    if member is None:
         raise Refused(f"no member that answers has the map {copy.name} open. Check its name")
+    return member
 
 
 def _value_of(copy: ReplicatedMap, key: Any) -> Any:
@@ -90,15 +92,18 @@ def _value_of(copy: ReplicatedMap, key: Any) -> Any:
 
 
 async def _change(node: Node, copy: ReplicatedMap, key: Any, value: Any) -> Atom | None:
-    """Set or remove a key. Return the member that has the change."""
+    """Set or remove a key. Return the member that has confirmed the change, or None if there was nothing to change."""
+    is_unchanged = _are_equal(copy.get(key, _ABSENT), value)
     _write(copy, key, value)
     try:
         await copy.flush()
         if not _are_equal(copy.get(key, _ABSENT), value):
             raise Refused(f"another writer has changed the key {show(key)} at the same time. Check its value")
     except FlushError as error:
-        advice = "" if error.reason == "refused" else ". A member may or may not have the change. It is safe to retry"
-        raise Refused(f"{error}{advice}") from None
+        if error.reason != "refused":
+            raise Refused(f"{error}. A member may or may not have the change. It is safe to retry") from None
+        if not is_unchanged:  # A member keeps an old value, even if a new validator or limit would refuse it.
+            raise Refused(str(error)) from None
     finally:
         node.maps.close(copy.name)  # Otherwise the stop would deliver a change that has failed.
     return copy._flushing.member
