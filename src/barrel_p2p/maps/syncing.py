@@ -265,4 +265,8 @@ class Syncing:
             return None
         if silent := [*self._holders.of(name), *self._holders.lost(name)]:
             return f"it can't reach {silent[0]}"
-        return "no other node has it open" if neighbours and is_volatile else None
+        if is_volatile and neighbours:
+            return "no other node has it open"
+        if is_volatile and self._kernel.is_client:  # A member that is alone may be all of its cluster.
+            return "it is not in a cluster. Check its contact_nodes"
+        return None

@@ -184,3 +184,31 @@ async def test_a_client_warns_of_writes_that_end_with_its_file(world):
     await operator.stop()
     (warning,) = warnings_of(world)
     assert "no other node has it open" in warning
+
+
+@pytest.mark.parametrize("persist", [False, True])
+@pytest.mark.parametrize("past", ["nothing", "a connection", "a cluster"])
+@story
+async def test_a_client_without_contacts_warns_of_writes_that_end_with_it(world, past, persist):
+    (member,) = await world.cluster(1, opener())
+    operator = await world.client(opener(persist=persist))
+    if past == "a connection":
+        await operator.run(lambda: operator.node.connect(member.name))
+    if past == "a cluster":
+        await operator.run(lambda: operator.node.join(member.name))
+        await member.stop()
+    await asyncio.sleep(1)
+    await operator.run(lambda: orders(operator).update(filter="new"))
+    await operator.stop()
+    (warning,) = warnings_of(world)
+    assert "other nodes may lack entries of its map orders" in warning
+
+
+@story
+async def test_a_lone_member_that_writes_and_a_lone_client_that_reads_stop_in_silence(world):
+    (member,) = await world.cluster(1, opener())
+    operator = await world.client(opener())
+    await member.run(lambda: orders(member).update(filter="new"))
+    await member.stop()
+    await operator.stop()
+    assert warnings_of(world) == []
