@@ -13,9 +13,12 @@ def test_each_hop_is_compact_also_after_a_rollback(tmp_path, last_release):
         return Program(release, "catalog.py", tmp_path, name, listen_port=peers[name][1], peers=peers)
 
     with start(last_release, OLD) as old, start(TODAY, NEW) as new:
-        with start(TODAY, NEXT):
+        with start(TODAY, NEXT) as upgraded:
             assert new.ask("send_orders", [NEXT, OLD]) < 150_000
             assert old.ask("send_orders", [NEW, NEXT]) < 150_000
+            upgraded.stop()
+        for peer in old, new:
+            peer.ask("await_disconnect", NEXT)  # A call on the connection to the former run would be lost.
         with start(last_release, NEXT):
             assert new.ask("send_orders", [NEXT, OLD]) < 150_000
         assert new.ask("finds_article", [OLD])

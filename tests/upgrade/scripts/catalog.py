@@ -9,7 +9,7 @@ from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import attrs
-from commands import PATIENCE, obey, settings
+from commands import PATIENCE, obey, settings, until
 
 from barrel_p2p import Entity, Node, method, sendable
 
@@ -63,6 +63,9 @@ class Catalog:
         before = self.node.statistics().peers[route[0]].sent_bytes
         assert await self.relay(route, ORDERS) == ORDERS
         return self.node.statistics().peers[route[0]].sent_bytes - before
+
+    async def await_disconnect(self, peer):
+        await until(lambda: peer not in self.node.nodes(), f"{peer} is disconnected")
 
     async def finds_article(self, route):
         return Article("tea") in await self.relay(route, {Article("tea"): 1})
