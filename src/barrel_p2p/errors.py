@@ -7,7 +7,8 @@ The class of an error says whose fault it is. The message says what failed and w
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Literal, Self
+from dataclasses import MISSING
+from typing import Any, Literal, Self, cast
 
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import shown
@@ -176,6 +177,14 @@ class StartError(ExitReason):
     """A process didn't start. ``reason`` is why its ``init`` failed, or ``(already_started, pid)``."""
 
 
+class _TrueUnlessSet:
+    """A default for instances only. A dataclass would take a plain ``True`` as the default of its own field of that
+    name, and then refuse each later field that has none."""
+
+    def __get__(self, instance: object, owner: type | None = None) -> object:
+        return MISSING if instance is None else True
+
+
 class CallError(ExitReason):
     """A call had no result. Subclasses say why.
 
@@ -186,7 +195,7 @@ class CallError(ExitReason):
 
     call: Any
     """The function and the arguments of the failed call, or None."""
-    may_have_run: bool = True
+    may_have_run: bool = cast(bool, _TrueUnlessSet())
     """False only if no handler has begun with any attempt of this call, and none will. Any call is then safe to retry.
     It is True in doubt, and for each ``Refused``."""
     _unsent_because: str | None = None  # for a caller that repeats its call, and may have sent it before

@@ -286,3 +286,15 @@ async def test_the_attribute_survives_a_pickle_and_stays_out_of_a_refusal(world)
         assert refused.value.may_have_run and "may_have_run" not in vars(refused.value)
 
     await (await world.start("a")).run(program)
+
+
+@pytest.mark.parametrize("options", [{}, {"frozen": True}, {"slots": True}], ids=str)
+@pytest.mark.parametrize("base", [CallError, NoProc, Refused])
+def test_a_dataclass_keeps_its_own_field_of_that_name(base, options):
+    @dataclass(**options)
+    class Failed(base):
+        may_have_run: bool
+        order: int
+
+    assert Failed(False, 7).may_have_run is False
+    assert base("gone").may_have_run is True
