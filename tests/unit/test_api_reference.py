@@ -36,7 +36,7 @@ def test_every_part_of_a_node_is_shown() -> None:
     parts = {type(value) for name, value in vars(Node("a@127.0.0.1")).items() if name == "streams"}
     for name, found in inspect.getmembers(Node, lambda member: isinstance(member, property)):
         kind = get_type_hints(found.fget)["return"]
-        if inspect.isclass(kind) and not name.startswith("_") and "Deprecated." not in found.__doc__:
+        if inspect.isclass(kind) and not name.startswith("_"):
             parts.add(kind)
     assert len(parts) >= 9
     missing = [f"{part.__module__}.{part.__qualname__}" for part in parts if part.__module__.startswith("barrel_p2p.")]

@@ -50,32 +50,6 @@ async def test_registry_watch_still_takes_a_function() -> None:
         assert [(change.name, change.node) for change in changes] == [("resize", alice.name)]
 
 
-async def test_overlay_lives_has_the_living_nodes() -> None:
-    async with LocalCluster(names=("alice",)) as cluster:
-        (alice,) = cluster.nodes
-        with pytest.warns(DeprecationWarning, match=r"node\.members\(\)") as caught:
-            lives = alice.overlay.lives
-        assert [warning.filename for warning in caught] == [__file__]
-        first, every = [], []
-
-        def once(change: object) -> None:
-            first.append(change)
-            lives.unwatch(once)
-
-        lives.watch(once)
-        lives.watch(every.append)
-        bob = await cluster.add("bob")
-        await until(lambda: lives.alive(bob.name))
-        assert lives.nodes() == alice.placement.members() == [alice.name, bob.name]
-        await cluster.stop(bob)
-        await until(lambda: not lives.alive(bob.name))
-        assert [(type(one).__name__, one.node) for one in every] == [
-            ("NodeAlive", bob.name),
-            ("NodeDead", bob.name),
-        ]
-        assert first == every[:1]
-
-
 @pytest.mark.slow
 async def test_entities_keep_leave_stop_and_send() -> None:
     async with LocalCluster(2) as cluster:
