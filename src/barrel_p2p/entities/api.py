@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing
 from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 from barrel_p2p.entities.admin import backup, wire
 from barrel_p2p.entities.admin.backup_file import Writer
@@ -25,7 +25,6 @@ from barrel_p2p.process.threads import loop_only
 from barrel_p2p.process.time_slice import cooperative
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.storage.contract import KIND, Store
-from barrel_p2p.support.deprecated import aliases
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.entities")
@@ -328,15 +327,6 @@ class Entities:
         forgetting = (await self._admin.ask(_text_of(kind), through, request)).forgetting
         assert forgetting is not None
         return forgetting
-
-    if not TYPE_CHECKING:
-        __getattr__ = aliases(
-            "node.entities",
-            "node.stop() hands the entities over, and send(entity(kind, key), message) reaches one",
-            leave=lambda self: self._service.drain,
-            stop=lambda self: self._service.stop,
-            send=lambda self: self._service.send,
-        )
 
 
 def _text_of(kind: Kind) -> str:

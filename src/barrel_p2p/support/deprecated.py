@@ -5,8 +5,6 @@ from __future__ import annotations
 import inspect
 import logging
 import warnings
-from collections.abc import Callable
-from typing import Any
 
 
 def warn(old: str, advice: str) -> None:
@@ -28,19 +26,3 @@ class DeprecatedLogger:
         """``logging`` doesn't tell when a program sets a level or adds a handler, so the owner has to ask."""
         if self._old.level or self._old.handlers:
             warn(f"the logger {self._old.name}", f"use {self._new.name}")
-
-
-def aliases(owner: str, advice: str, **old: Callable[[Any], Any]) -> Callable[[Any, str], Any]:
-    """Return a ``__getattr__`` for old attributes. They work and warn, and completion doesn't offer them::
-
-    if not TYPE_CHECKING:  # else type checkers would accept any attribute
-        __getattr__ = aliases("node.entities", "use node.stop()", leave=lambda self: self._service.drain)
-    """
-
-    def get(instance: Any, name: str) -> Any:
-        if name not in old:
-            return object.__getattribute__(instance, name)  # raises the error of Python, or that of a property
-        warn(f"{owner}.{name}", advice)
-        return old[name](instance)
-
-    return get

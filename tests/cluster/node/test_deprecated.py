@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from barrel_p2p import Atom, Node, call, entity, testing
+from barrel_p2p import Node, testing
 from barrel_p2p.node.config import load
 from barrel_p2p.testing import LocalCluster
 from harness.member import Lines
@@ -48,23 +48,6 @@ async def test_registry_watch_still_takes_a_function() -> None:
             alice.registry.watch(changes.extend)
         alice.registry.register("resize", await Lines.start("ann", node=alice))
         assert [(change.name, change.node) for change in changes] == [("resize", alice.name)]
-
-
-@pytest.mark.slow
-async def test_entities_keep_leave_stop_and_send() -> None:
-    async with LocalCluster(2) as cluster:
-        alice, bob = cluster.nodes
-        assert not {"leave", "send", "stop", "pass_question", "peer_up"} & set(dir(alice.entities))
-        with pytest.warns(DeprecationWarning, match=r"node\.entities\.\w+ is deprecated") as caught:
-            send, leave, stop = bob.entities.send, alice.entities.leave, alice.entities.stop
-        assert [warning.filename for warning in caught] == [__file__] * 3
-        alice.entities.register("lines", Lines)
-        assert await call(entity("lines", "ann"), ("add", "tea"), node=bob, timeout=20) == 1
-        send("lines", alice.name, (Atom("find"), "ben", bob.name))
-        await until(lambda: "ben" in alice.entities.running("lines"))
-        await leave()
-        await stop()
-        assert alice.entities.running("lines") == []
 
 
 def test_the_old_logger_gets_the_lines_about_leases() -> None:
