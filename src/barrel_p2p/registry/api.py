@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from functools import wraps
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import CallError, CallTimeout, NameTaken, NoProc
@@ -22,29 +21,12 @@ from barrel_p2p.process.watch import Watch
 from barrel_p2p.registry.service import RegistryService, Services, copied, for_program, name_key
 from barrel_p2p.registry.state import Service
 from barrel_p2p.registry.subscribers import ALL_NAMES, Filter
-from barrel_p2p.support import deprecated
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Pid
 
 RETRY: Final = Backoff(0.1, 2.0)  # before a lookup is retried; as in the Erlang library
 RETRIES: Final = 3  # likewise
-
-Method = TypeVar("Method", bound=Callable[..., Any])
-
-
-def _also_takes_callback(watch: Method) -> Method:
-    """Keep the deprecated ``watch(watcher)`` working, without showing it to editors and type checkers."""
-
-    @wraps(watch)
-    def either(self: Registry, *args: Any, **keywords: Any) -> Any:
-        watcher = args[0] if args else keywords.get("watcher")
-        if not callable(watcher):
-            return watch(self, *args, **keywords)
-        deprecated.warn("node.registry.watch(function)", "use node.registry.subscribe(), or watch a name")
-        return self._service.watch(watcher)
-
-    return cast("Method", either)
 
 
 @loop_only("_runtime", but="lookup lookup_local list watch")
@@ -199,7 +181,6 @@ class Registry:
 
     # --- events -------------------------------------------------------------------------------------------------------
 
-    @_also_takes_callback
     def watch(self, name: Any) -> Watch[Services]:
         """Follow a service: get what ``lookup(name)`` returns, now and whenever that changes.
 

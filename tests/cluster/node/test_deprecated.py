@@ -15,7 +15,6 @@ import pytest
 from barrel_p2p import Node, testing
 from barrel_p2p.node.config import load
 from barrel_p2p.testing import LocalCluster
-from harness.member import Lines
 from harness.waiting import until
 
 
@@ -37,17 +36,6 @@ def test_a_script_shows_the_warning() -> None:
     script = "from barrel_p2p import Node; Node('alice@127.0.0.1', active_size=2)"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert "DeprecationWarning: active_size=2 is deprecated" in done.stderr
-
-
-async def test_registry_watch_still_takes_a_function() -> None:
-    async with LocalCluster(names=("alice",)) as cluster:
-        (alice,) = cluster.nodes
-        assert not {"peer_up", "stop"} & {*dir(alice.registry), *dir(alice.groups), *dir(alice.election)}
-        changes = []
-        with pytest.warns(DeprecationWarning, match=r"node\.registry\.subscribe"):
-            alice.registry.watch(changes.extend)
-        alice.registry.register("resize", await Lines.start("ann", node=alice))
-        assert [(change.name, change.node) for change in changes] == [("resize", alice.name)]
 
 
 def test_the_old_logger_gets_the_lines_about_leases() -> None:
