@@ -39,14 +39,12 @@ from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.replication.wire import delta_slices
 from barrel_p2p.support.clock import Timers
-from barrel_p2p.support.deprecated import DeprecatedLogger
 from barrel_p2p.support.machine import next_beat
 from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom, Pid
 
 log = logging.getLogger("barrel_p2p.leases")
-OLD_LOG: Final = DeprecatedLogger("barrel_p2p.lives", log)
 
 NODE_LEASES: Final = Atom("barrel_p2p_leases")  # the replicated instances
 ERLANG_LEASES: Final = Atom("barrel_p2p_members_replica")
@@ -87,7 +85,6 @@ class Membership(PeerListener, NodeService):
     """
 
     def __init__(self, context: Kernel, table: MembershipTable, overlay: Overlay, replication: Replication) -> None:
-        OLD_LOG.warn_if_configured()
         lease_ms = context.options.lease_ms
         self._context = context
         self._tick_s = lease_ms / 1000 / TICKS

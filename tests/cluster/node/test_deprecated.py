@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import subprocess
 import sys
 import warnings
-from logging.handlers import BufferingHandler
 from pathlib import Path
 
 import pytest
@@ -36,22 +34,6 @@ def test_a_script_shows_the_warning() -> None:
     script = "from barrel_p2p import Node; Node('alice@127.0.0.1', active_size=2)"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert "DeprecationWarning: active_size=2 is deprecated" in done.stderr
-
-
-def test_the_old_logger_gets_the_lines_about_leases() -> None:
-    async def main() -> None:
-        async with LocalCluster(names=("alice", "bob")):
-            await until(lambda: "bob@127.0.0.1 has a lease" in [record.getMessage() for record in handler.buffer])
-
-    logger, handler = logging.getLogger("barrel_p2p.lives"), BufferingHandler(1_000)
-    logger.setLevel(logging.DEBUG)
-    logger.addHandler(handler)
-    try:
-        with pytest.warns(DeprecationWarning, match=r"barrel_p2p\.lives is deprecated: use barrel_p2p\.leases"):
-            asyncio.run(main())
-    finally:
-        logger.setLevel(logging.NOTSET)
-        logger.removeHandler(handler)
 
 
 @pytest.mark.parametrize("setting", ["neighbor_timeout_ms", "rejoin_ms"])
