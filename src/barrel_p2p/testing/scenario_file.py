@@ -10,10 +10,8 @@ from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
 
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.node.config import nearest
-from barrel_p2p.support.deprecated import warn
 
 _IN_FILE: Final = {"faults": "fault"}  # Each [[fault]] is one of them.
-_IGNORED: Final = {("membership", "neighbor_timeout_ms"), ("membership", "rejoin_ms")}  # An earlier release had them.
 _ANY_VALUE: Final = {"name", "about", "label", "seed"}
 _SIGNED: Final = {"offset", "drift_ppm"}
 _POSITIVE: Final = {"nodes", "contacts", "check_every"}
@@ -26,9 +24,7 @@ def read_table(kind: Any, table: Mapping[str, Any], where: str) -> Any:
     fields = {_IN_FILE.get(field.name, field.name): field for field in dataclasses.fields(kind)}
     for key, value in table.items():
         name = key.lower().replace("-", "_")
-        if (where, name) in _IGNORED:
-            warn(f"{name} in [{where}]", "remove it, because the simulation uses the fixed value of real nodes")
-        elif name not in fields:
+        if name not in fields:
             raise ConfigError(f"{where} has no setting {key!r}{nearest(name, fields)}")
         elif fields[name].name in values:
             raise ConfigError(f"{where} has {name} twice, once as {key}: remove one of them")

@@ -6,11 +6,10 @@ import asyncio
 import subprocess
 import sys
 import warnings
-from pathlib import Path
 
 import pytest
 
-from barrel_p2p import Node, testing
+from barrel_p2p import Node
 from barrel_p2p.node.config import load
 from barrel_p2p.testing import LocalCluster
 from harness.waiting import until
@@ -34,14 +33,6 @@ def test_a_script_shows_the_warning() -> None:
     script = "from barrel_p2p import Node; Node('alice@127.0.0.1', active_size=2)"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert "DeprecationWarning: active_size=2 is deprecated" in done.stderr
-
-
-@pytest.mark.parametrize("setting", ["neighbor_timeout_ms", "rejoin_ms"])
-def test_a_scenario_may_have_old_settings(setting: str, tmp_path: Path) -> None:
-    file = tmp_path / "halves.toml"
-    file.write_text(f"name = 'halves'\n[membership]\n{setting} = 20000\npassive_size = 12\n")
-    with pytest.warns(DeprecationWarning, match=setting):
-        assert testing.load(file).membership.passive_size == 12
 
 
 def test_a_program_of_today_gets_no_warning() -> None:
