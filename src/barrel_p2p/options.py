@@ -12,7 +12,6 @@ from typing import Any, Final, Literal
 
 from barrel_p2p.disk.text import read_secret
 from barrel_p2p.errors import ConfigError
-from barrel_p2p.support.deprecated import warn
 from barrel_p2p.term.codec import MAX_DEPTH, Codec
 from barrel_p2p.term.node_name import validate_node_name, validate_node_pattern
 
@@ -268,10 +267,6 @@ class Options(MembershipOptions):
                 changed: Any = {name: _read_secret(name, Path(file).expanduser())}
                 options = replace(options, **changed)
         options._check()
-        if options.active_size < MIN_ACTIVE_SIZE:
-            advice = f"the node uses active_size={MIN_ACTIVE_SIZE}, because a cluster falls apart with fewer neighbours"
-            warn(f"active_size={options.active_size}", advice)
-            options = replace(options, active_size=MIN_ACTIVE_SIZE)
         if options.cluster_secret is not None:
             if given.get("trust_mode") == "tofu":
                 raise ConfigError("trust_mode can't be 'tofu' with a cluster_secret: remove one of them", "trust_mode")
@@ -347,6 +342,8 @@ class Options(MembershipOptions):
         ):
             enough = getattr(self, name) >= MIN_WAIT_MS
             require(name, enough, f"at least {MIN_WAIT_MS} milliseconds", ": healthy peers would be given up")
+        enough = self.active_size >= MIN_ACTIVE_SIZE
+        require("active_size", enough, f"at least {MIN_ACTIVE_SIZE}", ": a cluster falls apart with fewer neighbours")
         enough = self.max_message >= MIN_MESSAGE
         require("max_message", enough, f"at least {MIN_MESSAGE}", ": the node's own messages have to fit")
         enough = self.max_share_bytes >= MIN_SHARE_BYTES

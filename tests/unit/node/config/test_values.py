@@ -104,6 +104,7 @@ def test_texts_for_booleans(place: Place) -> None:
         ("peers", "a@h:1=h:1", "a name has no port"),
         ("peers", "a@h:1", "needs host:port"),
         ("peers", "a@h=udp://h:1", "needs host:port"),
+        ("active_size", "2", "must be at least 3"),
         ("lease_ms", "10s", "must be a whole number, not '10s'"),
         ("data_dir", "$HOME/state", "contains a variable"),
         ("data_dir", "~no-such-user/state", "no home directory"),
