@@ -14,7 +14,6 @@ from typing import Any, Final
 
 from barrel_p2p.disk.text import BOM, lookalike_in
 from barrel_p2p.options import Address, Options, shown_value
-from barrel_p2p.support.deprecated import warn
 
 NONE: Final = "none"  # the word for None in a text
 _WORDS: Final = {
@@ -75,14 +74,12 @@ def exact_text(value: object) -> str:
 
 
 def path(value: object) -> Path:
-    """``~`` is the home directory. A directory that an earlier release made of the literal text stays in use."""
+    """``~`` is the home directory. A directory with the literal text as its name may hold data, so it is an error."""
     literal = os.fspath(value) if isinstance(value, os.PathLike) else exact_text(value)
     written = text(value) if isinstance(value, str) else literal
     meant = os.path.expanduser(written)
     if meant != literal and os.path.isdir(literal):
-        kept = Path(literal).absolute()
-        warn(f"the directory {str(kept)!r}", f"it stays in use while it exists; stop the node and move it to {meant}")
-        return kept
+        raise ValueError(f"means {meant}, but the directory {literal!r} exists: move it there, or write ./{literal}")
     if meant.startswith("~") and not os.path.lexists(meant):
         raise ValueError("begins with ~, but that user has no home directory: write the whole path")
     if isinstance(value, str) and not os.path.lexists(meant):

@@ -138,12 +138,12 @@ def test_a_tilde_is_the_home_directory(name: str) -> None:
     assert getattr(argument(name, Path("~/state")), name) == Path.home() / "state"
 
 
-@pytest.mark.filterwarnings("ignore:the directory .* is deprecated")
-@pytest.mark.parametrize("text", ["~/state", "state\r", '"state"', "$HOME/state", "None"])
-def test_a_directory_of_an_earlier_release_stays_in_use(text: str) -> None:
+@pytest.mark.parametrize("text", ["~/state", "state\r"])
+def test_a_directory_with_the_literal_name_is_never_left_behind(text: str) -> None:
     Path(text).mkdir(parents=True)
     for place in PLACES:
-        assert Path(place("data_dir", text).data_dir or "").samefile(text)
+        with pytest.raises(ConfigError, match="move it there"):
+            place("data_dir", text)
 
 
 def test_load_follows_the_variable_for_the_file() -> None:
