@@ -6,7 +6,3 @@ The modules that each phase passes:
     start:    program or client > node > services (the list of all parts) > first_copy > ready_file
     stop:     node > stop (the steps and their deadline) > the services, and task_processes
 """
-
-from barrel_p2p.support.moved import keep_importable
-
-keep_importable({f"{__name__}.{name}": f"{__name__}.config.{name}" for name in ("node_options", "settings", "values")})

@@ -16,11 +16,3 @@ other's types in a circle. No import runs in a circle, and all other modules sta
     bounded  call  current  lineage  middleware  names  process  readers  runtime  shutdown  signals  steps  task
     threads  timers  traced  backpressure/gates  backpressure/queues  backpressure/stalls  backpressure/waits
 """
-
-from barrel_p2p.support.moved import keep_importable
-
-_MOVED = (
-    "child decorated gen_server handles method_calls methods parameters reader_watch results server_loop streamed "
-    "supervisor"
-)
-keep_importable({f"{__name__}.{name}": f"barrel_p2p.servers.{name}" for name in _MOVED.split()})

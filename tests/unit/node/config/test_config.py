@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from dataclasses import dataclass, fields
-from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -251,8 +250,3 @@ def test_the_options_of_a_node_are_those_of_its_membership_too() -> None:
 def test_options_that_only_python_can_get_wrong(options: dict[str, Any], says: str) -> None:
     with pytest.raises(ConfigError, match=says):
         Options.of(options)
-
-
-@pytest.mark.parametrize("name", ["node_options", "settings", "values"])
-def test_the_former_path_of_a_module_still_imports(name: str) -> None:
-    assert import_module(f"barrel_p2p.node.{name}") is import_module(f"barrel_p2p.node.config.{name}")
