@@ -34,7 +34,6 @@ EXAMPLES = (
     "barrel sim --all",
 )
 MAX_NODES, MAX_WHOLE_NODES = 10_000, 200  # Larger runs take many gigabytes, or hours.
-REFUSED_FROM = 10  # times these limits. Earlier releases had none, so a smaller excess gets only a warning.
 PROGRESS_SECONDS = 0.2  # between two lines of progress
 TABLE = "{:<12} {:>6} {:>6} {:>8} {:>10} {:>9} {:>12} {:>11} {:>9}"
 HEAD = ("scenario", "nodes", "seed", "wall s", "events/s", "connected", "reliability", "redundancy", "last hop")
@@ -82,11 +81,9 @@ def run(arguments: argparse.Namespace) -> int:
 
 def _check_size(plan: Scenario, nodes: int) -> None:
     limit, how = (MAX_WHOLE_NODES, "with") if plan.services else (MAX_NODES, "without")
-    text = f"barrel sim: {plan.name} has {nodes:,} nodes, and the limit of a scenario {how} services is {limit:,}"
-    if nodes >= REFUSED_FROM * limit:
-        raise Usage(f"{text}: give --nodes {limit}")
     if nodes > limit:
-        print(f"{text}. The run may take hours, or exhaust the memory", file=sys.stderr, flush=True)
+        text = f"barrel sim: {plan.name} has {nodes:,} nodes, and the limit of a scenario {how} services is {limit:,}"
+        raise Usage(f"{text}: give --nodes {limit}")
 
 
 def _check_duration(plan: Scenario) -> None:
