@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Collection, Iterator, Sequence
-from inspect import getattr_static, unwrap
+from collections.abc import Collection, Sequence
+from inspect import getattr_static
 from math import inf
-from types import CodeType
 from typing import Any, Final
 
 from msgspec import Struct, structs
@@ -15,8 +13,6 @@ from barrel_p2p.entities.wire import MAX_HOSTS
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.servers.results import Marker
 from barrel_p2p.storage.contract import Store
-
-log = logging.getLogger("barrel_p2p.entities")
 
 OF_CLASS: Final[Any] = Marker("OF_CLASS")
 
@@ -50,7 +46,7 @@ def options_of(entity_class: type | None, **given: Any) -> KindOptions:
 
 
 def _attribute(server: type, name: str) -> Any:
-    """A class that was written for 0.2.0 may have an attribute of that name for a purpose of its own."""
+    """A method, a property or a slot of that name is no option."""
     value = getattr_static(server, name, DEFAULTS[name])
     if value is DEFAULTS[name] or hasattr(type(value), "__get__"):
         return DEFAULTS[name]
@@ -59,30 +55,9 @@ def _attribute(server: type, name: str) -> Any:
         fault = "it is neither a postgresql:// URL nor a Store"
     if name == "always" and not isinstance(value, Collection):
         fault = "it is not a tuple of keys"
-    if fault is None and name in _names_in_methods(server):
-        fault = "the methods of the class use that name, so pass the option to register"
-    if fault is None:
-        return value
-    text = "%s.%s is not taken as an option of its kind: %s. If it is not meant as an option, rename it"
-    log.warning(text, server.__name__, name, fault)
-    return DEFAULTS[name]
-
-
-def _names_in_methods(server: type) -> set[str]:
-    members = [each for base in server.__mro__ if not _is_ours(base) for each in vars(base).values()]
-    functions = [unwrap(getattr(each, "fget", None) or getattr(each, "__func__", each)) for each in members]
-    return {name for each in functions if hasattr(each, "__code__") for name in _names_in(each.__code__)}
-
-
-def _is_ours(base: type) -> bool:
-    return base.__module__.partition(".")[0] in ("barrel_p2p", "builtins")
-
-
-def _names_in(code: CodeType) -> Iterator[str]:
-    yield from code.co_names
-    for inner in code.co_consts:
-        if isinstance(inner, CodeType):
-            yield from _names_in(inner)
+    if fault is not None:
+        raise ConfigError(f"{server.__name__}.{name} is an option of its kind, but {fault}. Correct it, or rename it")
+    return value
 
 
 def _fault_of(name: str, value: Any) -> str | None:

@@ -250,10 +250,7 @@ class EntitiesService(PeerListener, NodeService):
         settings = self._settings(kind) if kind in self.hosts else next(iter(opinion.settings.values()), {})
         living = len(opinion.living) + (kind in self._joining)
         if isinstance(quorum := settings.get("quorum"), int) and living < quorum:
-            return (
-                f"{kind!r} has only {living} of the {quorum} hosts of its quorum: start more hosts. If its class has "
-                "an attribute `quorum` for another purpose, pass quorum=None to register"
-            )
+            return f"{kind!r} has only {living} of the {quorum} hosts of its quorum: start more hosts"
         if owner is not None:
             return f"{owner} has not started it yet; its init may be slow, or it waits for a dead node or a quorum"
         text = f"no living node hosts {kind!r}: call node.entities.register on one, or on as many as its quorum"

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from barrel_p2p import CallError, Entity, GenServer, NotInProcess, Refused, Stop, call, entity, method
+from barrel_p2p import CallError, ConfigError, Entity, GenServer, NotInProcess, Refused, Stop, call, entity, method
 from barrel_p2p.cluster.reminders.copy import Copy
 from barrel_p2p.cluster.reminders.kinds import ENTITY
 from barrel_p2p.entities.admin import listings
@@ -412,20 +412,22 @@ async def test_the_reminders_of_one_key_are_found_without_a_walk_through_the_tab
 
 
 @story
-async def test_attributes_of_the_class_are_options_unless_they_are_its_own(world):
+async def test_attributes_of_the_class_are_options(world):
     class Vote(Entity):
         kind = "vote"
         always = ("main",)
-        idle_timeout = 5
-        quorum = 3
-        store = {}  # noqa: RUF012
 
         async def init(self, key):
-            self.is_valid = self.quorum < 4
+            assert key in self.always
+
+    class Shop(Entity):
+        kind = "shop"
+        store = {}  # noqa: RUF012
 
     host = await world.start("alone", lambda node: node.entities.register(Vote))
     await world.until(lambda: host.node.entities.running(Vote) == ["main"])
-    assert sum("is not taken as an option" in line.text for line in world.log) == 2
+    with pytest.raises(ConfigError, match=r"Shop\.store is an option"):
+        await host.run(host.node.entities.register, Shop)
 
 
 async def test_an_entity_without_a_node_names_the_test_kit():

@@ -44,9 +44,9 @@ async def test_a_refused_node_says_so(world, program):
 @story
 async def test_the_advice_about_a_quorum_needs_a_missing_quorum(world):
     host, caller = await world.cluster(2)
-    assert "quorum=None" not in await caller.run(failure)
+    assert "of its quorum" not in await caller.run(failure)
     await host.run(host.node.entities.register, Job, quorum=3)
-    assert "quorum=None" in await host.run(failure)
+    assert "of its quorum" in await host.run(failure)
     await asyncio.sleep(20)
     assert "only 1 of the 3 hosts" in await caller.run(failure)
 

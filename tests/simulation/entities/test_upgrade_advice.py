@@ -27,17 +27,6 @@ class Bell(Entity):
         pass
 
 
-@story
-async def test_an_attribute_that_is_taken_for_the_quorum(world):
-    class Vote(Bell):
-        quorum = 5
-
-    (host,) = await world.cluster(1)
-    await host.run(host.node.entities.register, Vote)
-    with pytest.raises(CallError, match="quorum=None"):
-        await host.run(Vote.ref(1, host.node).set)
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("is_first", [False, True], ids=["a later one", "the first one of its kind"])
 @story
