@@ -12,7 +12,6 @@ to, and goes on only if nobody has saved meanwhile. The replies of atomic method
 from __future__ import annotations
 
 import asyncio
-import logging
 from math import inf
 from typing import Any
 
@@ -28,8 +27,6 @@ from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.storage.contract import MAX_RECORD, MAX_STATE, Claim
 from barrel_p2p.storage.due import due_of
 from barrel_p2p.term.former_keys import has_byte_list
-
-log = logging.getLogger("barrel_p2p.entities")
 
 
 class StateLease:
@@ -179,7 +176,6 @@ class StateLease:
     async def write(self, change: Change) -> None:
         """Change the record. Raises as ``Store.write`` does, or ``ValueError`` if it becomes too large."""
         states = self._states
-        data = b""
         try:
             with self._waits.watch(self._key):
                 claim = await self._claimed()
@@ -203,11 +199,6 @@ class StateLease:
                     await states.store.delete(claim)
         except StaleEpoch:
             self._is_closed = True
-            raise
-        except Exception:
-            if states.index is None and MAX_STATE < len(data) <= MAX_RECORD:  # the program's own store
-                text = "the Store of %s failed to write %d bytes. If its limit is 1 MiB, raise it to 2 MiB"
-                log.warning(text, states.kind, len(data))
             raise
         self.is_settled = True
         self.is_stored |= self._record is record
