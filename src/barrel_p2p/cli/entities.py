@@ -188,8 +188,6 @@ async def _backup(entities: Entities, arguments: argparse.Namespace) -> None:
     target = open(sys.stdout.fileno(), "wb", closefd=False) if is_piped else Path(arguments.file)  # noqa: ASYNC230, SIM115
     writer = Writer(target, arguments.kind, overwrite=arguments.overwrite)
     count = await backup.back_up(entities._admin, arguments.kind, writer, arguments.node)
-    if writer.warning is not None:
-        print(f"barrel: warning: {printable(writer.warning)}", file=sys.stderr)
     name = "the pipe" if is_piped else arguments.file
     print(f"{name}: {_states(count)} of {arguments.kind}", file=sys.stderr if is_piped else sys.stdout)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing
 from os import PathLike
@@ -26,8 +25,6 @@ from barrel_p2p.process.time_slice import cooperative
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.storage.contract import KIND, Store
 from barrel_p2p.term.types import Atom
-
-log = logging.getLogger("barrel_p2p.entities")
 
 Kind = str | type[Entity]
 
@@ -270,16 +267,13 @@ class Entities:
         Entities keep running, so the states are not all of the same moment. The file appears only when it is complete.
 
         Args:
-            overwrite: Also replace a file that isn't a backup of this kind. By default it is renamed, with a warning.
+            overwrite: Also replace a file that isn't a backup of this kind.
 
         Raises:
             ConfigError: The file can't be written. Other errors are those of ``keys``.
         """
         writer = Writer(Path(path), str(_text_of(kind)), overwrite=overwrite)
-        count = await backup.back_up(self._admin, _text_of(kind), writer, through)
-        if writer.warning is not None:
-            log.warning("%s", writer.warning)
-        return count
+        return await backup.back_up(self._admin, _text_of(kind), writer, through)
 
     async def restore(
         self, kind: Kind, path: str | PathLike[str], *, overwrite: bool = False, through: str | None = None

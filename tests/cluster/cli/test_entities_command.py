@@ -107,8 +107,8 @@ def test_people_and_pipes_each_get_their_output(shell: Shell) -> None:
     entities(shell, "delete", BOB, key)
     assert piped("restore", "-", data=packed) == b"restored 1 state of cart\n"
     assert add(shell, BOB, key, "2") == "[1, 2]\n"
-    assert "kept as shop.py.kept-1" in entities(shell, "backup", BOB, "shop.py")
-    assert (shell.directory / "shop.py.kept-1").read_text() == APP
+    assert "is no backup" in entities(shell, "backup", BOB, "shop.py", status=2)
+    assert (shell.directory / "shop.py").read_text() == APP
 
 
 def test_forget_host_says_what_is_lost_and_asks(shell: Shell) -> None:

@@ -14,14 +14,12 @@ In version 3 a state may be a whole record. A kind without records gets version 
 from __future__ import annotations
 
 import gzip
-import os
 import shutil
 import tempfile
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, suppress
 from hashlib import sha256
-from itertools import count
 from pathlib import Path
 from struct import Struct
 from typing import BinaryIO, Final, cast
@@ -48,15 +46,12 @@ class Writer:
 
     Attributes:
         has_records: Set it before ``open`` if the states may be whole records.
-        warning: It is set if the path had a file that was no backup of this kind. Without ``overwrite`` such a file
-            gets another name. It is not refused, because programs of earlier releases may rely on replacing it.
     """
 
     def __init__(self, target: Path | BinaryIO, kind: str, *, overwrite: bool = False) -> None:
         self._target = target
         self.name = _name_of(target)
         self._overwrites = overwrite
-        self.warning: str | None = None
         self.has_records = False
         self._kind = kind.encode()
         self._sum = sha256()
@@ -66,6 +61,10 @@ class Writer:
     def open(self) -> None:
         if isinstance(target := self._target, Path):
             _require_regular(target)  # the rename would replace a device
+            if not self._overwrites and self._is_foreign(target):
+                raise ConfigError(
+                    f"{target} is no backup of this kind. To replace it, pass --overwrite or overwrite=True"
+                )
             self._file, self._temporary = create_beside(target)
         else:
             self._file = target
@@ -85,8 +84,6 @@ class Writer:
         if isinstance(path := self._target, Path) and self._temporary is not None:
             filesystem.flush(self._file.fileno())
             self._file.close()
-            if not self._overwrites and self._is_foreign(path):
-                self._set_aside(path)
             filesystem.replace(self._temporary, path)
             self._temporary = None
             sync_directory(path.parent)
@@ -102,14 +99,6 @@ class Writer:
             return True
         ending = len(self._kind).to_bytes(2) + self._kind
         return bool(head) and not (head.startswith(MAGIC) and head[len(MAGIC) + 2 :] == ending)
-
-    def _set_aside(self, path: Path) -> None:
-        names = (path.with_name(f"{path.name[:200]}.kept-{number}") for number in count(1))
-        kept = path.rename(next(name for name in names if not os.path.lexists(name)))
-        self.warning = (
-            f"{path} was no backup of {self._kind.decode()!r}, so it is kept as {kept}. "
-            "To replace such a file, pass --overwrite or overwrite=True"
-        )
 
     def close(self) -> None:
         """Remove the file, unless it is finished."""
