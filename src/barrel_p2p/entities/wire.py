@@ -9,7 +9,7 @@
     {try_store, Partition}                  can you read from the store? See ``hosts.probes``
     {store_works}                           yes
     {ping, Number}                          any node may ask, see ``routing.probes``; the answer is ``{pong, Number}``
-    {acks, Number, Keys, Binary}            from any node, with ``Feature.ACKS``; see ``atomic.acks``
+    {acks, Number, Keys, Binary}            from any node; see ``atomic.acks``
     {acked, Number, Results}                the answer, with one byte per key
 
 and to any node that has asked for a process::
