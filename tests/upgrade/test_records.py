@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import os
-import shutil
-import subprocess
 from contextlib import ExitStack
 
 import pytest
 
 from harness.storage.postgres import Postgres
 from harness.waiting import block_until
-from upgrade.releases import COMMITS, TODAY, V0_2_0, V0_3_0, built
-from upgrade.running import COOKIE, Program, addresses
+from upgrade.releases import COMMITS, TODAY, V0_2_0, built
+from upgrade.running import Program, addresses
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -113,41 +110,3 @@ def test_the_reminders_of_0_2_0_are_neither_lost_nor_doubled(start, last_release
     block_until(lambda: new.ask("count_in_table") == 0, 60)
     assert new.ask("rung", "now") == [["now"]] * 22
     assert new.ask("waiting") == [["next week", "tomorrow"]] * 22
-
-
-@either_store
-def test_going_back_as_the_upgrade_page_says(start, store, tmp_path):
-    """Node by node through each release to 0.3.0, and from there through a backup to 0.2.0."""
-    v0_2_0 = built(V0_2_0)
-    operator = "ops@127.0.0.1"
-
-    def barrel(*words):
-        command = [v0_2_0.python, "-m", "barrel_p2p.cli", "entities", *words, "--as", operator, "--cookie", COOKIE]
-        environ = os.environ | {"XDG_DATA_HOME": str(tmp_path)}
-        return subprocess.check_output(command, cwd=tmp_path, env=environ, text=True, timeout=120)
-
-    hosts = [start(TODAY, "bank.py", name) for name in NAMES]
-    replies, accounts = hosts[0].ask("deposit", "first", DAY), hosts[0].ask("accounts")
-    for commit in reversed(COMMITS[COMMITS.index(V0_3_0) :]):
-        for index, name in enumerate(NAMES):
-            for host in hosts:
-                host.ask("ready")
-            hosts[index].terminate()
-            hosts[index] = start(built(commit), "bank.py", name, admin_nodes=[operator])
-    assert hosts[0].ask("deposit", "first", DAY) == replies
-    assert hosts[0].ask("accounts") == accounts
-
-    barrel("backup", BERLIN, "account", "accounts.backup")
-    for host in hosts:
-        host.terminate()
-    for name in NAMES:
-        shutil.rmtree(tmp_path / "data" / name / "entities")
-        for path in (tmp_path / "data" / name).glob("kinds.db*"):
-            path.unlink()
-    with ExitStack() as stack:
-        empty = store and stack.enter_context(Postgres()).new_schema()
-        options = {"contact_nodes": NAMES, "admin_nodes": [operator], "entity_store": empty}
-        for name in NAMES:
-            stack.enter_context(Program(v0_2_0, "keeper.py", tmp_path, name, **options)).ask("host", "account")
-        assert f"restored {len(accounts)} states" in barrel("restore", BERLIN, "account", "accounts.backup")
-        assert "first" in barrel("show", LISBON, "account", '"account-0"')

@@ -41,7 +41,7 @@ async def back_up(admin: StateAdmin, kind: str, writer: Writer, through: str | N
     after it was read, and also one that was set just before.
     """
     host, count = await admin.choose_host(kind, through), 0
-    whole = writer.has_records = bool((await admin.ask(kind, host, wire.Read(LAYOUT_ROW))).state)
+    whole = bool((await admin.ask(kind, host, wire.Read(LAYOUT_ROW))).state)
     states = batches(admin, kind, host, whole=whole)
     async with _opened(admin, writer, f"write {writer.name}") as run, aclosing(states):
         reminders = await _reminders(admin, kind, host, whole=whole)

@@ -8,7 +8,7 @@ for each reminder:  the same, with a ``wire.Reminder`` as the state        not i
 six zeros                                                                  not in version 1
 SHA-256 of all the above
 
-In version 3 a state may be a whole record. A kind without records gets version 2.
+In version 3 a state may be a whole record.
 """
 
 from __future__ import annotations
@@ -42,17 +42,12 @@ Entry = tuple[bytes, bytes]  # a key and its state
 
 
 class Writer:
-    """Writes to a pipe, or under a temporary name that only this user can read. Raises OSError.
-
-    Attributes:
-        has_records: Set it before ``open`` if the states may be whole records.
-    """
+    """Writes to a pipe, or under a temporary name that only this user can read. Raises OSError."""
 
     def __init__(self, target: Path | BinaryIO, kind: str, *, overwrite: bool = False) -> None:
         self._target = target
         self.name = _name_of(target)
         self._overwrites = overwrite
-        self.has_records = False
         self._kind = kind.encode()
         self._sum = sha256()
         self._file: BinaryIO | None = None
@@ -68,7 +63,7 @@ class Writer:
             self._file, self._temporary = create_beside(target)
         else:
             self._file = target
-        self._write(MAGIC + _HEAD.pack(VERSION if self.has_records else 2, len(self._kind)) + self._kind)
+        self._write(MAGIC + _HEAD.pack(VERSION, len(self._kind)) + self._kind)
 
     def add(self, entries: Iterable[Entry]) -> None:
         for row, state in entries:
