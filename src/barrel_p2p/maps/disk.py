@@ -224,7 +224,7 @@ class MapFile:
         self._timer = self._context.call_at(self._context.now() + TICK_S, self._tick)
         self._catch_up()
 
-    def _catch_up(self, *, is_closing: bool = False) -> None:
+    def _catch_up(self) -> None:
         """Write what could not be written before, and the version vector."""
         if self._unwritten:
             try:
@@ -235,10 +235,7 @@ class MapFile:
             log.info("%s: %d entries that had to wait are written", self._store.path, len(self._unwritten))
             self._unwritten.clear()
         try:
-            if is_closing:
-                self._write((), notes=self._vector.whole())
-            else:
-                self._write_with_vector(())
+            self._write_with_vector(())
         except StoreError as error:
             log.debug("what the map has seen could not be written: %s", error)
 
@@ -250,7 +247,7 @@ class MapFile:
         if self._timer is not None:
             self._timer.cancel()
         if self._timer is not None or not self._store.trustworthy:  # else it is half read, and the file knows more
-            self._catch_up(is_closing=True)
+            self._catch_up()
         if self._unwritten:
             log.error("%s: %d entries could not be written", self._store.path, len(self._unwritten))
         try:

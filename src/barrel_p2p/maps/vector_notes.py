@@ -1,11 +1,9 @@
 """The version vector in the notes of a map's file.
 
-A closed file has the whole vector in the note ``testimony``, where all releases read it. While the file is open, that
-note has only the recent rows, because it is written every few seconds. The archived rows then have a note for each day,
-such as ``vector past 20833``, which is written when that day changes.
+The note ``testimony`` has only the recent rows, because it is written every few seconds. The archived rows have a note
+for each day, such as ``vector past 20833``, which is written when that day changes.
 
-Those notes count only if ``testimony`` has the key ``split``. Earlier releases skip this key, and don't write it back.
-So the notes never count after such a release has changed the file.
+Those notes count only if ``testimony`` has the key ``split``. Otherwise it has the whole vector.
 """
 
 from __future__ import annotations
@@ -71,7 +69,7 @@ class VectorNotes:
         return None if data is None else self._codec.decode(data)
 
     def whole(self) -> Notes:
-        """The notes of a file that is closed."""
+        """The notes with the whole vector, for a migration."""
         vector = self._state.testimony(self._context.wall_ms())
         return [(VECTOR_NOTE, self._codec.encode(vector)), *((name, None) for name in self._day_sums)]
 
