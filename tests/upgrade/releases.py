@@ -30,8 +30,23 @@ V0_8_0 = "84715570"
 V0_9_0 = "a23cd091"
 V0_10_0 = "262959d8"
 V0_11_0 = "e4b24864"
+V0_12_0 = "501ef2f8"
 #: Every release, the oldest first.
-COMMITS = (V0_1_0_FIRST, V0_1_0, V0_2_0, V0_3_0, V0_4_0, V0_5_0, V0_6_0, V0_7_0, V0_8_0, V0_9_0, V0_10_0, V0_11_0)
+COMMITS = (
+    V0_1_0_FIRST,
+    V0_1_0,
+    V0_2_0,
+    V0_3_0,
+    V0_4_0,
+    V0_5_0,
+    V0_6_0,
+    V0_7_0,
+    V0_8_0,
+    V0_9_0,
+    V0_10_0,
+    V0_11_0,
+    V0_12_0,
+)
 
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = Path(os.environ.get("TEST_RELEASES") or ROOT / ".cache" / "releases").resolve()

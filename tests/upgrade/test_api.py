@@ -1,6 +1,6 @@
-"""All that a release offered to programs and operators still exists. Each list comes from the release itself.
+"""All that the last release offered to programs and operators still exists. Each list comes from the release itself.
 
-If a test fails, restore what it names. ``barrel_p2p.deprecated`` keeps an old name beside a new one.
+If a test fails, restore what it names, or give the changelog an upgrade step.
 """
 
 from __future__ import annotations
@@ -18,11 +18,15 @@ from pathlib import Path
 
 import pytest
 
-from barrel_p2p import ConfigError, testing
+from barrel_p2p import testing
 from upgrade.names import Comparison, Manual
 from upgrade.releases import TODAY, Release
 
-pytestmark = pytest.mark.filterwarnings("ignore:.* is deprecated:DeprecationWarning")
+
+@pytest.fixture
+def release(last_release: Release) -> Release:
+    return last_release
+
 
 #: One fact that the probe must find for each topic.
 SAMPLES = {
@@ -78,23 +82,12 @@ def test_no_command_requires_more_flags(release: Release) -> None:
     assert not {flag for flag in new if flag.partition(":")[0] in facts(release)["commands"]}
 
 
-def test_scenarios(release: Release, tmp_path: Path) -> None:
-    """The release's scenarios load. A setting that has lost its field must still be accepted."""
+def test_scenarios(release: Release) -> None:
+    """The release's scenarios load."""
     files = list((release.tree / "src" / "barrel_p2p" / "testing" / "scenarios").glob("*.toml"))
     assert files
     for file in files:
         testing.load(file)
-
-    def is_accepted(setting: str) -> bool:
-        (tmp_path / "old.toml").write_text("name = 'old'\n" + setting.replace(" ", "\n") + " = 1")
-        try:
-            testing.load(tmp_path / "old.toml")
-        except ConfigError:
-            return False
-        return True
-
-    lost = [one for one in facts(release)["scenarios"] - facts(TODAY)["scenarios"] if not is_accepted(one)]
-    assert not lost, report(release, lost)
 
 
 @cache

@@ -1,4 +1,4 @@
-"""The programs of each release run on today's code: its ``examples/``, and the programs on its pages.
+"""The programs of the last release run on today's code: its ``examples/``, and the programs on its pages.
 
 A program is left out while today's version has the same one and other tests run it. ``TEST_EXAMPLES=all`` runs those
 as well.
@@ -289,20 +289,10 @@ def distinct() -> Iterator[Any]:
     seen = {program.code() for program in programs(TODAY.tree)}
     if os.environ.get("TEST_EXAMPLES") == "all":
         seen.clear()
-    for commit in COMMITS:
-        for program in programs(built(commit).tree):
-            if program.code() not in seen:
-                seen.add(program.code())
-                yield pytest.param(program, id=f"{commit}-{program.place}")
-
-
-#: The demo of 0.1.0 kills its members without awaiting them, in a process that doesn't import the library. If its event
-#: loop closes before their pipes do, asyncio prints this.
-UNAWAITED_CHILD = re.compile(
-    r"Exception ignored in: <function BaseSubprocessTransport\.__del__ .*\n"
-    r"Traceback .*\n(?:  .*\n)+"
-    r"RuntimeError: Event loop is closed\n"
-)
+    for program in programs(built(COMMITS[-1]).tree):
+        if program.code() not in seen:
+            seen.add(program.code())
+            yield pytest.param(program, id=program.place)
 
 
 @pytest.mark.parametrize("program", list(distinct()))
@@ -310,13 +300,11 @@ def test_program(program: Program, tmp_path: Path, capfd: pytest.CaptureFixture[
     with Stage(program, tmp_path) as stage:
         STORIES.get(key(program), alone)(stage)
     errors = capfd.readouterr().err
-    if program.place == "examples/demo":
-        errors = UNAWAITED_CHILD.sub("", errors)
     if "KeyboardInterrupt" not in errors:  # Python prints a traceback for the Ctrl-C of a tutorial
         assert "Traceback" not in errors and "never retrieved" not in errors, errors
 
 
-def test_the_programs_of_a_release_are_found(release: Release) -> None:
-    found = {key(program) for program in programs(release.tree)}
+def test_the_programs_of_a_release_are_found(last_release: Release) -> None:
+    found = {key(program) for program in programs(last_release.tree)}
     assert {"README.md main.py", "examples/chat"} <= found
     assert any(place.startswith("docs/how-to/test-a-cluster.md test_") for place in found)
