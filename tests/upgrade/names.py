@@ -21,10 +21,6 @@ PACKAGE = "barrel_p2p"
 INTERNAL = re.compile(r"internal to the\s+library", re.IGNORECASE)
 #: Special methods that don't belong to what a program does with an instance.
 PLUMBING = {"init", "new", "post_init", "init_subclass", "getattr", "repr", "reduce", "del"}
-#: The API reference of 0.1.0 shows these methods, but their docstrings address the library's own code.
-SHOWN_BY_MISTAKE = {"Entities.leave", "Entities.send", "Entities.stop", "Registry.watch"}
-#: In 0.11.0, reading these raised an AttributeError with a hint.
-ONLY_RAISED = {"Supervisor.start", "DynamicSupervisor.start"}
 COMPUTED = "computed"  # stands for a default that is no literal
 AWAITABLE = re.compile(r"([\w.]+\.)?(Awaitable|Coroutine|Future|Task)\b")
 CODE = re.compile(r"```.*?```|`[^`\n]+`", re.DOTALL)
@@ -188,9 +184,7 @@ class Comparison:
             return True  # whatever its docstring says
         if path == f"{PACKAGE}.Node.{owner}" and (owner, name) in manual.parts:
             return True
-        if _is_internal(member) or _is_internal(find(self._old, path)) or f"{kind.name}.{name}" in SHOWN_BY_MISTAKE:
-            return False
-        if f"{kind.name}.{name}" in ONLY_RAISED:
+        if _is_internal(member) or _is_internal(find(self._old, path)):
             return False
         if name.startswith("_"):
             return member.is_function and name.endswith("__") and name.strip("_") not in PLUMBING

@@ -1,6 +1,6 @@
 """All that the last release offered to programs and operators still exists. Each list comes from the release itself.
 
-If a test fails, restore what it names, or give the changelog an upgrade step.
+If a test fails, restore what it names. Only the breaks of ``breaks.py`` are excused.
 """
 
 from __future__ import annotations
@@ -13,12 +13,14 @@ import re
 import subprocess
 import tempfile
 import tomllib
+from collections.abc import Iterable
 from functools import cache
 from pathlib import Path
 
 import pytest
 
 from barrel_p2p import testing
+from upgrade.breaks import ALLOWED
 from upgrade.names import Comparison, Manual
 from upgrade.releases import TODAY, Release
 
@@ -50,13 +52,24 @@ def facts(version: Release) -> dict[str, set[str]]:
     return {topic: set(found) for topic, found in json.loads(done.stdout).items()}
 
 
-def report(release: Release, lost: set[str] | list[str]) -> str:
-    return f"users of {release.commit} would miss:\n" + "\n".join(sorted(lost))
+def require_excused(lost: Iterable[str]) -> None:
+    missed = sorted(set(lost) - ALLOWED)
+    assert not missed, "users of the last release would miss:\n" + "\n".join(missed)
+
+
+@cache
+def comparison(release: Release) -> Comparison:
+    return Comparison(release.tree, TODAY.tree)
+
+
+def test_each_allowed_difference_exists(release: Release) -> None:
+    lost = [facts(release)[topic] - facts(TODAY)[topic] for topic in facts(release)]
+    assert ALLOWED - set(comparison(release).breaks).union(*lost) == set()
 
 
 def test_names_and_parameters(release: Release) -> None:
-    compared = Comparison(release.tree, TODAY.tree)
-    assert not compared.breaks, report(release, compared.breaks)
+    compared = comparison(release)
+    require_excused(compared.breaks)
     # The comparison would also pass if it found nothing to compare.
     samples = "call Node() Node.registry.lookup PeerInfo.address ReplicatedMap.__getitem__ process.system.get_state"
     assert {f"barrel_p2p.{path}" for path in samples.split()} <= set(compared.paths)
@@ -67,14 +80,12 @@ def test_names_and_parameters(release: Release) -> None:
 @pytest.mark.parametrize("topic", SAMPLES)
 def test_nothing_is_lost(release: Release, topic: str) -> None:
     assert SAMPLES[topic] in facts(release)[topic], "the probe doesn't understand this release"
-    lost = facts(release)[topic] - facts(TODAY)[topic]
-    assert not lost, report(release, lost)
+    require_excused(facts(release)[topic] - facts(TODAY)[topic])
 
 
 def test_routes(release: Release) -> None:
     assert bool(facts(release)["routes"]) == (release.tree / "src" / "barrel_p2p" / "web").exists()
-    lost = facts(release)["routes"] - facts(TODAY)["routes"]
-    assert not lost, report(release, lost)
+    require_excused(facts(release)["routes"] - facts(TODAY)["routes"])
 
 
 def test_no_command_requires_more_flags(release: Release) -> None:
@@ -103,13 +114,11 @@ def variables(version: Release) -> set[str]:
 def test_variables_that_are_no_options(release: Release) -> None:
     documented = variables(release) & Manual(release.tree).words
     assert {"BARREL_CONFIG", "ERL_EPMD_PORT"} <= documented
-    lost = documented - variables(TODAY)
-    assert not lost, report(release, lost)
+    require_excused(documented - variables(TODAY))
 
 
 def test_extras(release: Release) -> None:
     def extras(version: Release) -> set[str]:
         return set(tomllib.loads((version.tree / "pyproject.toml").read_text())["project"]["optional-dependencies"])
 
-    lost = extras(release) - extras(TODAY)
-    assert not lost, report(release, lost)
+    require_excused(extras(release) - extras(TODAY))

@@ -16,6 +16,7 @@ import sys
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from urllib.request import Request
@@ -28,6 +29,7 @@ from harness.erlang.elixir import Elixir
 from harness.erlang.nodes import Epmd, Erlang
 from harness.net.ports import reserve_port
 from harness.waiting import block_until, until
+from upgrade.breaks import BREAKS
 from upgrade.programs import Program, programs
 from upgrade.releases import COMMITS, TODAY, Release, built
 
@@ -295,9 +297,18 @@ def distinct() -> Iterator[Any]:
             yield pytest.param(program, id=program.place)
 
 
+def upgraded(program: Program) -> Program:
+    """The program with the changes that the changelog asks of it."""
+    files = program.files
+    for old, new in (each.programs[key(program)] for each in BREAKS if key(program) in each.programs):
+        assert any(old in source for source in files.values())
+        files = {name: source.replace(old, new) for name, source in files.items()}
+    return replace(program, files=files)
+
+
 @pytest.mark.parametrize("program", list(distinct()))
 def test_program(program: Program, tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
-    with Stage(program, tmp_path) as stage:
+    with Stage(upgraded(program), tmp_path) as stage:
         STORIES.get(key(program), alone)(stage)
     errors = capfd.readouterr().err
     if "KeyboardInterrupt" not in errors:  # Python prints a traceback for the Ctrl-C of a tutorial

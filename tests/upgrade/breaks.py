@@ -1,0 +1,57 @@
+"""Each break of the last release's programs that the changelog allows. The upgrade tests excuse these, and no others.
+
+``BREAKS`` has one entry for each row under "Check before you upgrade", in the same order. A new release empties it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+
+@dataclass(frozen=True)
+class Break:
+    """A row of the changelog, and what it excuses.
+
+    Attributes:
+        row: The beginning of the row's first cell.
+        api: The differences that ``test_api.py`` finds, as it prints them.
+        tests: The tests of the release that ``released.py`` leaves out, as ``folder/file.py::test``.
+        programs: The row's change, which ``test_examples.py`` makes before it runs a program of the release. It maps
+            the program's place to the old text and the new one.
+    """
+
+    row: str
+    api: tuple[str, ...] = ()
+    tests: tuple[str, ...] = ()
+    programs: dict[str, tuple[str, str]] = field(default_factory=dict)
+
+
+BREAKS = (
+    # Changes without an error
+    Break(
+        "an entity's class with an attribute",
+        tests=(
+            "simulation/entities/test_entity_reminders.py::test_attributes_of_the_class_are_options_unless_they_are_its_own",
+        ),
+    ),
+    # Nodes and their options
+    Break("`active_size` of 1 or 2"),
+    Break("a directory with a literal `~`"),
+    Break("`node.subscribe`"),
+    # Processes, servers and pools
+    Break("`rpc_cast`"),
+    # Values and maps
+    # Entities
+    Break("a backup onto"),
+    # Names that were deprecated
+    Break("`node.overlay.lives`", api=("barrel_p2p.Node.overlay is gone",)),
+    Break("`node.entities.leave()`"),
+    Break("`node.registry.watch(function)`"),
+    Break("the logger `barrel_p2p.lives`", api=("barrel_p2p.lives",)),
+    Break("an import from a former module"),
+    Break("`neighbor_timeout_ms`"),
+    Break("`barrel sim` with"),
+)
+
+#: The differences of the API that a row allows.
+ALLOWED = frozenset(difference for each in BREAKS for difference in each.api)
