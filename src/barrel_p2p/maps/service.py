@@ -21,6 +21,7 @@ from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.maps.disk import MAP_FORMAT, MapFile
 from barrel_p2p.maps.erlang_copies import ErlangCopies
+from barrel_p2p.maps.hand_over import HandOver
 from barrel_p2p.maps.holders import Name, number_of_type
 from barrel_p2p.maps.map import ReplicatedMap
 from barrel_p2p.maps.pruning import Pruning
@@ -117,6 +118,7 @@ class MapsService(NodeService):
         self._refusals = RepeatLog(log, logging.WARNING, context.runtime.loop)
         self._sharing = Sharing(context, membership)
         self.syncing = Syncing(context, overlay, replication, membership, joining, self._sharing.holders)
+        self._hand_over = HandOver(context, overlay, replication, membership, self._sharing.holders, self.syncing)
         self._erlang_copies = ErlangCopies(context, membership, self._sharing.holders, self._replicas)
         membership.watch(lambda _: self.syncing.news.set())
         overlay.listen(self._view_changed)
@@ -291,7 +293,7 @@ class MapsService(NodeService):
         try:
             with suppress(TimeoutError):
                 async with self._context.timeout(seconds):
-                    why = await self.syncing.hand_over(name, shared.replica, is_volatile=shared.is_volatile)
+                    why = await self._hand_over.run(name, shared.replica, is_volatile=shared.is_volatile)
         except Exception as error:  # The snapshot of a program's own type must not cost the maps their delivery.
             why = f"it has raised {error!r:.200}"
         finally:

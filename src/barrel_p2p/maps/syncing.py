@@ -1,19 +1,38 @@
-"""How the copy of a map catches up with the cluster, and how it delivers its writes before its node stops.
+"""How the copy of a map catches up with the cluster.
 
-A copy has caught up when it has merged the copy of each holder, directly or through others. So the answer to a pull
-names all copies that the sender has merged. A node pulls from its connected peers for as long as that brings new names,
-and only then dials one of the remaining holders. Each answer covers many holders, so few dials are needed.
+Each node that has a map open, a *holder*, has a copy. No copy is the master, so a new copy has *caught up* only when it
+has merged each of the others. The nodes that it must merge are its *sources*: the holders that the cluster knows, and
+the members that may be holders (see ``holders.py``). A node that is gone is no source, because nobody waits for it.
+
+Asking each source would connect all holders with each other. So the answer to a pull also names the copies that its
+sender has merged, and those count as merged too. A node asks its connected peers first, and dials a source only if they
+don't cover it. Usually the first answer covers all.
+
+``catch_up`` is a loop. Sources come and go meanwhile, so each turn derives its step anew::
+
+    JOIN          The node isn't in its cluster, and so doesn't know its sources. It waits.
+    PULL          A source is missing, and hasn't failed in this round. The node pulls.
+    PAUSE         All missing sources have failed. The node waits, and begins a new round.
+    AWAIT_LEASES  No source is missing. But a holder may only seem gone, because its lease is still under way.
+    DONE          No source is missing, and the leases are known.
+
+Invariant: a failed pull merges nothing. So a source ends its part only by being merged, or by being gone.
+Invariant: the merged nodes only grow, and only the failed ones are forgotten between rounds.
+Invariant: a copy that is ``DONE`` warns if it knows of entries that have gone with their holders.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from contextlib import AbstractContextManager, suppress
+from collections.abc import Iterable
+from contextlib import AbstractContextManager
+from enum import Enum, auto
 from typing import Final
 from weakref import WeakSet
 
-from barrel_p2p.distribution.announcement import Feature
+from msgspec import Struct, field
+
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.maps.holders import HOLDERS, Holders, Name
@@ -33,11 +52,30 @@ log = logging.getLogger("barrel_p2p.maps")
 RETRY: Final = Backoff(0.25, 4.0)  # after all remaining holders have failed
 
 
+class _Step(Enum):
+    JOIN = auto()
+    PULL = auto()
+    PAUSE = auto()
+    AWAIT_LEASES = auto()
+    DONE = auto()
+
+
+class _Progress(Struct):
+    """What one ``catch_up`` has achieved."""
+
+    name: Atom
+    replica: ReplicaDriver
+    merged: set[Atom] = field(default_factory=set)
+    failed: list[Atom] = field(default_factory=list)  # in this round
+    pause_s: float = 0.0  # before this round
+    knows_leases: bool = False
+
+
 class Syncing:
-    """The exchanges of one node's maps.
+    """Finds the sources of one node's maps, and lets its copies catch up with them.
 
     Attributes:
-        news: Set it when records of peers, neighbours or maps have changed.
+        news: Wakes the waits. Its owner sets it when records of peers, neighbours or maps have changed.
         is_stopped: The node has closed its maps. A map that is opened later has nobody to catch up with.
         caught_up_with_peers: The copies that have caught up, and not just because their node was alone.
     """
@@ -62,25 +100,144 @@ class Syncing:
         self.is_stopped = False
         self.caught_up_with_peers: WeakSet[ReplicaDriver] = WeakSet()
 
+    # --- catching up --------------------------------------------------------------------------------------------------
+
+    async def catch_up(self, name: Atom, replica: ReplicaDriver) -> None:
+        """Return when the copy has caught up, or is closed. Raises NotConnected if a source refuses this node."""
+        progress = _Progress(name, replica)
+        while not (replica.is_closed or self.is_stopped):
+            await self._replication.filled(HOLDERS)
+            step, nodes = self._next_step(progress)
+            match step:
+                case _Step.JOIN:
+                    await self._wait_for_cluster()
+                case _Step.PULL:
+                    await self._pull_some(progress, nodes)
+                case _Step.PAUSE:
+                    await self._pause(progress, nodes)
+                case _Step.AWAIT_LEASES:
+                    await self.await_leases(name)
+                    progress.knows_leases = True
+                case _Step.DONE:
+                    self._finish(progress)
+                    return
+
+    def _next_step(self, progress: _Progress) -> tuple[_Step, list[Atom]]:
+        """The step, and the missing sources that it is about."""
+        missing = [node for node in self.sources(progress.name) if node not in progress.merged]
+        half_copied = progress.replica.machine.incomplete_from
+        if half_copied is not None and not missing:
+            # The last source has gone in the middle of its copy. Either it has left, or this node is cut off.
+            if self._may_be_cut_off_from(half_copied) and half_copied not in progress.merged:
+                missing = [half_copied]
+        elif not self.has_joined:
+            return _Step.JOIN, []
+        untried = [node for node in missing if node not in progress.failed]
+        if untried:
+            return _Step.PULL, untried
+        if missing:
+            return _Step.PAUSE, missing
+        return (_Step.DONE if progress.knows_leases else _Step.AWAIT_LEASES), []
+
+    def _may_be_cut_off_from(self, node: Atom) -> bool:
+        return not self._overlay.responsive and not self._table[node].has_exited
+
+    async def _wait_for_cluster(self) -> None:
+        if refusal := self._overlay.refusal():
+            raise NotConnected(refusal)
+        self.news.clear()
+        await self.news.wait()
+
+    async def _pull_some(self, progress: _Progress, untried: list[Atom]) -> None:
+        """Pull from the near nodes and then from one that may need a dial, until one of ``untried`` is merged.
+
+        Near holders that are merged already are asked again. They may have caught up since, and then cover more.
+        """
+        holders = self._holders.of(progress.name)
+        candidates = dict.fromkeys([*untried, *holders])
+        near = [node for node in candidates if self.is_near(node) and node not in progress.failed]
+        last_resort = self._kernel.rng.choice([node for node in untried if node in holders] or untried)
+        for peer in dict.fromkeys([*near, last_resort]):
+            outcome = await self._copy_from(progress.replica, peer)
+            if outcome == "failed":
+                progress.failed.append(peer)
+                return
+            covered = [peer]
+            if outcome == "complete":  # The peer names no copies, but says that it lacks nothing.
+                covered += untried
+            elif isinstance(outcome, MapPulled):
+                covered += filter(self._table.alive, outcome.covered)
+            progress.merged.update(covered)
+            progress.replica.tell(CopiesMerged(covered))
+            has_advanced = not progress.merged.isdisjoint(untried)
+            if has_advanced or last_resort not in self.sources(progress.name):
+                return
+
+    async def _copy_from(self, replica: ReplicaDriver, peer: Atom) -> Outcome:
+        """Pull, and let a connection close again that only this pull has needed."""
+        was_near = self.is_near(peer)
+        outcome = await pull(self._membership, replica, peer)
+        if not was_near and peer not in replica.machine.partners:
+            self._overlay.idle.release(peer)
+        return outcome
+
+    async def _pause(self, progress: _Progress, failed: list[Atom]) -> None:
+        connections = self._kernel.connections
+        if refusing := next(filter(connections.refused_by, failed), None):  # No retry would help.
+            raise NotConnected(f"the map {progress.name} can't catch up: {connections.away(refusing)}")
+        progress.pause_s = RETRY.after(progress.pause_s)
+        await self.wait_for_change(progress.name, progress.replica, progress.pause_s)
+        progress.failed.clear()
+
+    async def wait_for_change(self, name: Atom, replica: ReplicaDriver, timeout: float) -> None:
+        """Wait until a source comes or goes, or becomes near or far."""
+
+        def ways() -> list[tuple[Atom, bool]]:
+            return [(node, self.is_near(node)) for node in self.sources(name)]
+
+        before = ways()
+        await wait_until(lambda: replica.is_closed or ways() != before, self.news, timeout)
+
+    async def await_leases(self, name: Name) -> None:
+        """A newcomer may get the holders of a map before their leases, and must not take them for dead."""
+        if self._holders.lost(name):
+            await self._replication.compared(STOP_PATIENCE_S)
+
+    def _finish(self, progress: _Progress) -> None:
+        name, replica = progress.name, progress.replica
+        half_copied = replica.machine.incomplete_from
+        lost = [] if half_copied is None else [half_copied]
+        holders = self._holders.of(name)
+        if all(self._table.is_gone(self._table[node]) for node in holders):
+            lost += holders + self._holders.lost(name)
+        if lost:
+            log.warning("the map %s may lack entries, because the copy on %s is out of reach", name, lost[0])
+        replica.tell(CaughtUp())
+        if progress.merged:
+            self.caught_up_with_peers.add(replica)
+
+    # --- sources ------------------------------------------------------------------------------------------------------
+
     @property
     def has_joined(self) -> bool:
+        """A client is ready without its cluster, so it must have a neighbour too."""
         needs_neighbour = self._kernel.is_client and self._kernel.options.contact_nodes
         return self._joining.ready and bool(self._overlay.linked or not needs_neighbour)
 
     def sources(self, name: Atom) -> list[Atom]:
-        """The other nodes that may have entries of a map.
-
-        Clients count only if no member has the map. Connected members count while they answer, because a message of
-        the program may have overtaken the news that they have opened the map.
-        """
+        """The other nodes that may have entries of a map, and that aren't gone."""
         holders = self._holders.of(name)
-        known = [node for node in holders if not self._table[node].is_client] or holders
-        near = [node for node in self._overlay.responsive if not self._table[node].is_client or not holders]
-        linked = [node for node in self._overlay.linked if not self._table[node].is_client]
-        members = dict.fromkeys([*self._table.members(), *linked])
-        unsure = [node for node in members if self.is_near(node) or self._holders.is_unknown(node)]
-        nodes = dict.fromkeys([*known, *near, *unsure])
+        # Clients deliver their writes to members. So they count only if no member has the map.
+        known = self._members_among(holders) or holders
+        # The program's own message may have overtaken the news that its sender has opened the map.
+        neighbours = self._members_among(self._overlay.responsive) if holders else self._overlay.responsive
+        members = dict.fromkeys([*self._table.members(), *self._members_among(self._overlay.linked)])
+        possible = [node for node in members if self.is_near(node) or self._holders.is_unknown(node)]
+        nodes = dict.fromkeys([*known, *neighbours, *possible])
         return [node for node in nodes if node != self._kernel.name and not self._is_gone(node, holders)]
+
+    def _members_among(self, nodes: Iterable[Atom]) -> list[Atom]:
+        return [node for node in nodes if not self._table[node].is_client]
 
     def _is_gone(self, node: Atom, holders: list[Atom]) -> bool:
         """A dial to a wrong port must not make the copy of a living holder count as empty."""
@@ -90,112 +247,23 @@ class Syncing:
         return self._table.is_gone(peer)
 
     def is_near(self, node: Atom) -> bool:
+        """Whether asking a node needs no dial and no wait."""
         peer = self._table[node]
         return peer.is_connected and peer.is_responsive
 
-    async def _await_leases(self, name: Name) -> None:
-        """A newcomer may get the holders of a map before their leases, and must not take them for dead."""
-        if self._holders.lost(name):
-            await self._replication.compared(STOP_PATIENCE_S)
-
-    # --- catching up --------------------------------------------------------------------------------------------------
-
-    async def catch_up(self, name: Atom, replica: ReplicaDriver) -> None:
-        """Return when the copy has caught up, or is closed. Raises NotConnected if a source refuses this node."""
-        merged: set[Atom] = set()
-        failed: list[Atom] = []
-        delay = 0.0
-        has_leases = False
-        while not (replica.is_closed or self.is_stopped):
-            await self._replication.filled(HOLDERS)
-            incomplete_from = replica.machine.incomplete_from
-            missing = [node for node in self.sources(name) if node not in merged]
-            if incomplete_from is not None and not missing:
-                has_exited = self._table[incomplete_from].has_exited
-                if not (self._overlay.responsive or incomplete_from in merged or has_exited):
-                    missing = [incomplete_from]  # this node may be the one that is cut off
-            elif not self.has_joined:
-                if refusal := self._overlay.refusal():
-                    raise NotConnected(refusal)
-                self.news.clear()
-                await self.news.wait()
-                continue
-            if not missing and not has_leases:
-                await self._await_leases(name)
-                has_leases = True
-                continue
-            if not missing:
-                self._warn_if_incomplete(name, incomplete_from)
-                replica.tell(CaughtUp())
-                if merged:
-                    self.caught_up_with_peers.add(replica)
-                return
-            if untried := [node for node in missing if node not in failed]:
-                await self._pull_some(name, replica, untried, merged, failed)
-            elif refusing := next(filter(self._kernel.connections.refused_by, missing), None):
-                raise NotConnected(f"the map {name} can't catch up: {self._kernel.connections.away(refusing)}")
-            else:
-                delay = RETRY.after(delay)
-                await self.wait_for_change(name, replica, delay)
-                failed.clear()
-
-    async def wait_for_change(self, name: Atom, replica: ReplicaDriver, timeout: float) -> None:
-        def ways() -> list[tuple[Atom, bool]]:
-            return [(node, self.is_near(node)) for node in self.sources(name)]
-
-        before = ways()
-        await wait_until(lambda: replica.is_closed or ways() != before, self.news, timeout)
-
-    def _warn_if_incomplete(self, name: Atom, incomplete_from: Atom | None) -> None:
-        holders = self._holders.of(name)
-        lost = [] if incomplete_from is None else [incomplete_from]
-        if all(self._table.is_gone(self._table[node]) for node in holders):
-            lost += holders + self._holders.lost(name)
-        if lost:
-            log.warning("the map %s may lack entries, because the copy on %s is out of reach", name, lost[0])
-
-    async def _pull_some(
-        self, name: Atom, replica: ReplicaDriver, missing: list[Atom], merged: set[Atom], failed: list[Atom]
-    ) -> None:
-        """Pull until ``merged`` grows. Connected holders are asked again, because they may be catching up too."""
-        holders = self._holders.of(name)
-        near = [node for node in dict.fromkeys([*missing, *holders]) if self.is_near(node) and node not in failed]
-        far = self._kernel.rng.choice([node for node in missing if node in holders] or missing)
-        for peer in dict.fromkeys([*near, far]):
-            outcome = await self._copy_from(replica, peer)
-            if outcome == "failed":
-                failed.append(peer)
-                return
-            covered = [peer]
-            if outcome == "complete":
-                covered += missing
-            elif isinstance(outcome, MapPulled):
-                covered += filter(self._table.alive, outcome.covered)
-            merged.update(covered)
-            replica.tell(CopiesMerged(covered))
-            if not merged.isdisjoint(missing) or far not in self.sources(name):
-                return
-
-    async def _copy_from(self, replica: ReplicaDriver, peer: Atom) -> Outcome:
-        was_near = self.is_near(peer)
-        outcome = await pull(self._membership, replica, peer)
-        if not was_near and peer not in replica.machine.partners:
-            self._overlay.idle.release(peer)
-        return outcome
-
-    # --- the copy of one member ---------------------------------------------------------------------------------------
+    # --- one member, for a flush or a command -------------------------------------------------------------------------
 
     async def learn_holders(self, name: Atom, replica: ReplicaDriver) -> None:
         """Wait until ``members`` can be trusted, or the replica is closed."""
         await wait_until(lambda: self.has_joined or replica.is_closed, self.news)
         await self._replication.filled(HOLDERS)
         if not self._holders.of(name):
-            await self._await_leases(name)
+            await self.await_leases(name)
 
     def members(self, name: Atom) -> list[Atom]:
         """The other members that may have a map, the best one to ask first."""
         holders = self._holders.of(name)
-        members = [node for node in self.sources(name) if not self._table[node].is_client]
+        members = self._members_among(self.sources(name))
         return sorted(members, key=lambda node: (node not in holders, not self.is_near(node)))
 
     def waiting_for(self, member: Atom) -> AbstractContextManager[None]:
@@ -207,66 +275,4 @@ class Syncing:
         for member in self.members(name):
             if await pull(self._membership, replica, member) not in ("failed", "absent"):
                 return member
-        return None
-
-    # --- stopping -----------------------------------------------------------------------------------------------------
-
-    async def hand_over(self, name: Name, replica: ReplicaDriver, *, is_volatile: bool) -> str | None:
-        """Deliver the unconfirmed writes, and finish the copies that are under way. Return what has failed, or None."""
-        may_know_more = replica.machine.may_know_more
-        since = replica.begin_hand_over()
-        failure = None
-        if since is not None:
-            failure = await self._deliver(name, replica, since, is_volatile)
-        elif may_know_more:
-            await self._pass_on(name, replica)
-        silent = await replica.finish_copies(self.is_near)
-        if silent is not None:
-            return f"{silent} doesn't answer"
-        return failure
-
-    async def _pass_on(self, name: Name, replica: ReplicaDriver) -> None:
-        """Others probably have what this node hasn't written. So it tries no silent holder, and reports no failure."""
-        for holder in self._receivers(name):
-            if self._table[holder].is_responsive and await replica.deliver(holder, 0):
-                return
-
-    def _receivers(self, name: Name) -> list[Atom]:
-        """The holders, with the best one for a delivery first."""
-        records = [self._table[node] for node in self._holders.of(name)]
-        records.sort(key=lambda peer: (peer.is_client, not peer.is_responsive, not peer.is_connected))
-        return [peer.name for peer in records]
-
-    async def _deliver(self, name: Name, replica: ReplicaDriver, since: int, is_volatile: bool) -> str | None:
-        """One holder is enough, because it passes the writes on. Without any, each neighbour may have the map."""
-        is_new = not self.has_joined
-        with suppress(TimeoutError, NotConnected):
-            async with self._kernel.timeout(STOP_PATIENCE_S):
-                await self._replication.filled(HOLDERS)
-                while is_new and not self._overlay.linked:  # another newcomer may take the first neighbour away
-                    await self._overlay.join_contacts(STOP_PATIENCE_S)
-                    await self._replication.filled(HOLDERS)
-                if is_new:
-                    await self._await_leases(name)
-        holders = self._receivers(name)
-        neighbours = self._overlay.linked
-        if is_new and not (holders or neighbours):
-            return "it has not joined its cluster"
-        may_have_arrived = False
-        for peer in dict.fromkeys([*holders, *filter(self._holders.is_unknown, neighbours)]):
-            is_hopeless = peer not in holders and not self.is_near(peer)
-            if is_hopeless or not await replica.deliver(peer, since):
-                continue
-            if peer in self._holders.of(name):
-                return None
-            channel = self._kernel.channel(peer)
-            may_have_arrived |= channel is not None and not channel.understands(Feature.HOLDERS)
-        if may_have_arrived:
-            return None
-        if silent := [*self._holders.of(name), *self._holders.lost(name)]:
-            return f"it can't reach {silent[0]}"
-        if is_volatile and neighbours:
-            return "no other node has it open"
-        if is_volatile and self._kernel.is_client:  # A member that is alone may be all of its cluster.
-            return "it is not in a cluster. Check its contact_nodes"
         return None

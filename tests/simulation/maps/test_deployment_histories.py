@@ -5,7 +5,7 @@
 
 import pytest
 
-from barrel_p2p.maps.syncing import Syncing
+from barrel_p2p.maps.hand_over import HandOver
 from barrel_p2p.testing.world import World
 from harness.deployments.episodes import DEPLOYMENTS, FAULTS, short_job
 from harness.deployments.history import faults_of
@@ -33,5 +33,5 @@ def test_the_checker_notices_a_stop_that_hands_nothing_over(monkeypatch):
         pass
 
     assert not faults()
-    monkeypatch.setattr(Syncing, "hand_over", do_nothing)
+    monkeypatch.setattr(HandOver, "run", do_nothing)
     assert faults().keys() >= {"lost write", "lost increment"}
