@@ -144,7 +144,7 @@ def test_a_new_store_needs_no_database_and_hides_its_password(good: str) -> None
 @pytest.mark.parametrize(
     "parameter",
     [
-        *("channel_binding=require", "gssencmode=require", "require_auth=sesame", "sslcertmode=require", "sslsni=0"),
+        *("channel_binding=sesame", "gssencmode=require", "require_auth=sesame", "sslcertmode=require", "sslsni=0"),
         *("connect_timeout=sesame", "hostaddr=127.0.0.1", "replication=database", "scram_client_key=sesame"),
     ],
 )
@@ -160,7 +160,7 @@ async def test_the_parameters_of_psql_and_settings_of_the_server_work(
     await new_store().write((await new_store().take("cart", b"ann"))[0], b"tea")
     schema = url.rpartition("=")[2]
     for same in (
-        f"{url}&{USUAL}&tcp_user_timeout=9000&client_encoding=auto&sslrootcert=system&sslsni=1&statement_timeout=9s",
+        f"{url}&{USUAL}&tcp_user_timeout=9000&client_encoding=auto&sslsni=1&statement_timeout=9s",
         f"{server.url('postgres')}?options=-c%20search_path%3D{schema}&application_name=shop",
         f"postgresql://shop:{PASSWORD}@/postgres?hostaddr=127.0.0.1&port={server.port}&search_path={schema}",
     ):
@@ -169,13 +169,10 @@ async def test_the_parameters_of_psql_and_settings_of_the_server_work(
 
 @pytest.mark.parametrize(
     "demand",
-    ["ssl=true", "requiressl=1", "sslmode=require&channel_binding=require", "sslmode=verify-full&sslrootcert=system"],
+    ["ssl=true", "requiressl=1", "channel_binding=require", "sslrootcert=system"],
 )
-async def test_a_demand_for_tls_is_kept(
-    url: str, new_store: NewStore, demand: str, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_a_demand_for_tls_is_kept(url: str, new_store: NewStore, demand: str) -> None:
     await error_of(new_store(f"{url}&{demand}"), "rejected SSL upgrade")
-    assert ("can't honour channel_binding" in caplog.text) == ("channel_binding" in demand)
 
 
 @pytest.mark.parametrize(

@@ -59,7 +59,6 @@ class Address:
 
     Attributes:
         connect_timeout: Seconds, if the URL sets them.
-        warning: What the user should know about the URL.
         is_foreign: The tables in use are not where psql would make them, and another URL has made them.
     """
 
@@ -92,7 +91,6 @@ class Address:
             self._query["port"] = ",".join([self._query["port"]] * host_count)
         self.connect_timeout = parameters.timeout_of(given)
         self.has_service = "service" in given
-        self.warning = parameters.warning(given)
         self._shown = f"PostgreSQL at {hosts}{parts.path}" if hosts else "PostgreSQL"
         password = login.partition(":")[2]
         others = [value for name, value in parse_qsl(parts.query) if "password" in name.lower()]

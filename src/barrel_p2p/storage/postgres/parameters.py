@@ -7,6 +7,7 @@ See "Parameter Key Words" in the manual of libpq.
 
 from __future__ import annotations
 
+import os
 import re
 import ssl
 from collections.abc import Mapping
@@ -20,7 +21,7 @@ _IGNORED: Final = (
 )
 # The driver can honour only these values. The others mostly demand a protection, so they must not be ignored.
 _LIMITED: Final[Mapping[str, tuple[str, ...]]] = {
-    "channel_binding": ("disable", "prefer"),
+    "channel_binding": ("disable", "prefer", "require"),  # see ``for_driver``
     "gssdelegation": ("0",),
     "gssencmode": ("disable", "prefer"),
     "min_protocol_version": ("3.0",),
@@ -40,10 +41,6 @@ def refusal(given: Mapping[str, str], *, has_host: bool) -> str | None:
     for name, allowed in _LIMITED.items():
         if name not in given or given[name] in allowed:
             continue
-        if name == "channel_binding" and given[name] == "require":
-            if given.get("sslmode") in _ENCRYPTED:
-                continue  # see ``warning``
-            return "has channel_binding=require, which asyncpg can't honour. Use sslmode=verify-full instead"
         advice = f", or set it to {' or '.join(allowed)}" if allowed else ""
         return f"has the parameter {name} with a value that asyncpg can't honour. Remove it{advice}"
     if not re.fullmatch(r"\s*[-+]?[0-9]{1,9}\s*", given.get("connect_timeout", "0")):
@@ -52,14 +49,6 @@ def refusal(given: Mapping[str, str], *, has_host: bool) -> str | None:
         return "has both a host and the parameter hostaddr, which asyncpg can't honour. Remove one of them"
     if given.get("replication", "").lower() in ("database", "true", "on", "yes", "1"):
         return "has the parameter replication, but the store needs an ordinary connection. Remove it"
-    return None
-
-
-def warning(given: Mapping[str, str]) -> str | None:
-    """These URLs are not refused, because 0.2.0 could connect with them, if only through a proxy."""
-    for name, value in (("channel_binding", "require"), ("sslrootcert", "system")):
-        if given.get(name) == value and given.get("sslmode") != "verify-full":
-            return f"asyncpg can't honour {name}={value}. Set sslmode=verify-full to authenticate the server"
     return None
 
 
@@ -76,7 +65,16 @@ def for_driver(given: Mapping[str, str]) -> dict[str, str]:
         kept["host"] = ",".join(f"[{address}]" if ":" in address else address for address in addresses)
     if ("ssl" in given or given.get("requiressl") == "1") and kept.get("sslmode") not in _ENCRYPTED:
         kept["sslmode"] = "require"
-    if kept.get("sslrootcert") == "system" and kept.get("sslmode") == "verify-full":
-        paths = ssl.get_default_verify_paths()  # asyncpg would look for a file of that name
-        kept["sslrootcert"] = paths.cafile or paths.openssl_cafile
+    roots = given.get("sslrootcert", os.environ.get("PGSSLROOTCERT"))
+    if roots == "system" or given.get("channel_binding", os.environ.get("PGCHANNELBINDING")) == "require":
+        # Both demand a proven server. asyncpg can't bind channels, so only the certificate can be that proof.
+        kept["sslmode"] = "verify-full"
+        if roots == "system" or (roots is None and not _has_own_roots()):
+            paths = ssl.get_default_verify_paths()  # asyncpg would look for a file called "system"
+            kept["sslrootcert"] = paths.cafile or paths.openssl_cafile
     return kept
+
+
+def _has_own_roots() -> bool:
+    """Whether the user has the file of CAs that libpq and asyncpg read by default."""
+    return os.path.exists(os.path.expanduser("~/.postgresql/root.crt"))

@@ -91,8 +91,6 @@ class Session:
         self._identity: bytes | None = None
         self._slow = False
         self._unreplicated = False
-        if address.warning is not None:
-            log.warning("%s: %s.", address, address.warning)
 
     async def open(self) -> Outage | None:
         """Connect, unless there is a connection."""
