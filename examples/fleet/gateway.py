@@ -1,5 +1,6 @@
 """The web server in front of the workers: ``uvicorn gateway:app``."""
 
+import os
 from contextlib import asynccontextmanager
 
 from fastapi import FastAPI
@@ -22,7 +23,7 @@ async def lifespan(app):
 
 
 app = FastAPI(lifespan=lifespan)
-app.mount("/cluster", web.app(node))  # the dashboard, and /cluster/metrics
+app.mount("/cluster", web.app(node, token=os.environ.get("DASHBOARD_TOKEN")))  # the dashboard, and /cluster/metrics
 
 
 @app.get("/price/{item}")

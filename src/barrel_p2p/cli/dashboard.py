@@ -4,21 +4,27 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import html
 import socket
+import tempfile
 import webbrowser
+from pathlib import Path
 from typing import Any, Final
 
 from barrel_p2p import Atom, NodeDown
+from barrel_p2p.auth.user_secret import new_secret
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.client import Client, client, client_parser
 from barrel_p2p.cli.exits import Usage
+from barrel_p2p.disk.text import read_secret
 from barrel_p2p.observe.crawl import Source, crawl
 from barrel_p2p.support.platform.machine import has_screen
 from barrel_p2p.web.extra import App, make_app, needs_extra
 
 TEXT = """\
 Show the cluster of a node in the browser: a live picture of the overlay, the nodes with their rates, full mailboxes,
-services, maps, entities and recent events. The page can change nothing.
+services, maps, entities and recent events. The page can change nothing. Its link has a secret token, which
+is new at each start unless you give --token-file.
 
 The nodes must be observable: start them with `barrel start --observable`, or call `export_observer(node)` in their
 programs. The command connects only to NODE, which forwards its requests to the others. It asks nothing while no browser
@@ -42,24 +48,33 @@ def parser(name: str) -> Parser:
     made.add_argument(
         "--allow-host", metavar="NAME", action="append", default=[], help="serve the page under this DNS name as well"
     )
-    made.add_argument("--no-browser", action="store_true", help="print the address, and open no browser")
+    made.add_argument("--token-file", metavar="FILE", help="read the token from this private file, for a lasting link")
+    made.add_argument("--no-browser", action="store_true", help="print the link, and open no browser")
     return made
 
 
 async def run(arguments: argparse.Namespace) -> None:
+    token = new_secret() if arguments.token_file is None else read_secret(Path(arguments.token_file), "token")
     async with client(arguments, connects=False) as visitor:
         source = _persistent(visitor)
-        app = make_app(source, arguments.allow_host)
-        with _listen(arguments.host, arguments.port) as listener:
+        app = make_app(source, arguments.allow_host, token)
+        with _listen(arguments.host, arguments.port) as listener, tempfile.TemporaryDirectory() as private:
             await visitor.connect()
             await crawl(source, max_nodes=1)  # the error of a node that is not observable
             host, port = listener.getsockname()[:2]
             shown = {"0.0.0.0": "127.0.0.1", "::": "[::1]"}.get(host, f"[{host}]" if ":" in host else host)
-            url = f"http://{shown}:{port}/"
+            url = f"http://{shown}:{port}/{token}/"
             print(f"{visitor.target} and its cluster: {url} (Ctrl-C ends it)", flush=True)
             if not arguments.no_browser and has_screen():
-                await asyncio.to_thread(webbrowser.open, url)
+                await asyncio.to_thread(_open_browser, url, Path(private))
             await _serve(app, listener)
+
+
+def _open_browser(url: str, private: Path) -> None:
+    """Other users can read the arguments of the browser, so it gets a private file that leads to the page."""
+    redirect = private / "dashboard.html"
+    redirect.write_text(f'<meta http-equiv="refresh" content="0;url={html.escape(url)}">')
+    webbrowser.open(redirect.as_uri())
 
 
 def _persistent(visitor: Client) -> Source:

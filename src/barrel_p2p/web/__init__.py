@@ -3,9 +3,9 @@
 ::
 
     app = FastAPI()
-    app.mount("/cluster", barrel_p2p.web.app(node))
+    app.mount("/cluster", barrel_p2p.web.app(node, token=os.environ["DASHBOARD_TOKEN"]))
 
-``barrel dashboard`` serves the same page. ``docs/how-to/dashboard.md`` shows how to protect it.
+``barrel dashboard`` serves the same page.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from barrel_p2p.web.extra import App, make_app
 __all__ = ["app"]
 
 
-def app(node: Node, *, hosts: Sequence[str] = ()) -> App:
-    """Return an ASGI application with the dashboard, ``/metrics``, ``/healthz`` and ``/readyz``.
+def app(node: Node, *, token: str | None = None, hosts: Sequence[str] = ()) -> App:
+    """Return an ASGI application with ``/metrics``, ``/healthz`` and ``/readyz``, and the dashboard at ``/TOKEN/``.
 
     ::
 
@@ -31,10 +31,12 @@ def app(node: Node, *, hosts: Sequence[str] = ()) -> App:
 
     Args:
         node: The page shows it and the observable nodes of its cluster.
+        token: The secret that opens the page: 20 to 255 letters, digits, ``-`` or ``_``. ``barrel cookie`` makes one.
+            Without it there is no page. The other paths need no token.
         hosts: The DNS name or names in the URLs of the page, such as ``"ops.example.com"``. IP addresses and
             ``localhost`` are always allowed. This keeps other websites from reading the page by DNS rebinding.
 
     Raises:
-        ConfigError: Starlette is not installed. Only the page itself needs the rest of the extra ``dashboard``.
+        ConfigError: The token is invalid, or the extra ``dashboard`` is missing. Without a token, Starlette suffices.
     """
-    return make_app(Source.within(node), [hosts] if isinstance(hosts, str) else hosts, node)
+    return make_app(Source.within(node), [hosts] if isinstance(hosts, str) else hosts, token, node)

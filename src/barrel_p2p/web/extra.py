@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Final
 
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.node.node import Node
@@ -12,14 +13,17 @@ from barrel_p2p.observe.crawl import Source
 
 #: An ASGI application.
 App = Callable[[Any, Any, Any], Awaitable[None]]
+TOKEN: Final = re.compile(r"[\w-]{20,255}", re.ASCII)  # too long to guess, and the same in every URL
 
 
-def make_app(source: Source, hosts: Sequence[str], node: Node | None = None) -> App:
-    """Return the dashboard of a source. Without ``node``, there is only the page."""
+def make_app(source: Source, hosts: Sequence[str], token: str | None, node: Node | None = None) -> App:
+    """Return the dashboard of a source. Without ``token`` there is no page, and without ``node`` only the page."""
+    if token is not None and not (isinstance(token, str) and TOKEN.fullmatch(token)):
+        raise ConfigError("the dashboard's token must be 20 to 255 letters, digits, - or _: `barrel cookie` makes one")
     with needs_extra():
         from barrel_p2p.web.site import site
 
-        return site(source, hosts, node)
+        return site(source, hosts, token, node)
 
 
 @contextmanager

@@ -6,6 +6,7 @@ the template. If an escape were missing, the content security policy would still
 
 from __future__ import annotations
 
+import hmac
 from collections.abc import Sequence
 from importlib.resources import files
 from pathlib import Path
@@ -17,8 +18,9 @@ from starlette.datastructures import Headers, MutableHeaders
 from starlette.middleware import Middleware
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, PlainTextResponse, Response
-from starlette.routing import Mount, Route
+from starlette.routing import Mount, Route, Router
 from starlette.staticfiles import StaticFiles
+from starlette.types import ASGIApp, Receive, Scope, Send
 
 from barrel_p2p.errors import BarrelError
 from barrel_p2p.metrics import CONTENT_TYPE, prometheus_text
@@ -29,6 +31,10 @@ from barrel_p2p.web.view import view
 from barrel_p2p.web.watch import Watch
 
 PAGE: Final = Path(__file__).parent / "page"
+NEEDS_TOKEN: Final = (
+    "the page needs its token: open the link that `barrel dashboard` prints. A program sets the token with "
+    "web.app(node, token=...), and the page is then at TOKEN/\n"
+)
 PROBES: Final = ("/healthz", "/readyz")  # Probes use any host name.
 IS_KNOWN_HOST: Final = "barrel_p2p.is_known_host"  # a key in the scope of a request
 HEADERS: Final = {
@@ -42,19 +48,25 @@ HEADERS: Final = {
 }
 
 
-def site(source: Source, hosts: Sequence[str], node: Node | None) -> Starlette:
-    """The application. Without ``node`` there is only the page."""
-    try:
-        routes = _of_the_page(source)
-    except ModuleNotFoundError:
-        if node is None:
-            raise
-        routes = [
-            Route("/", PlainTextResponse("this page needs its extra: pip install jinja2 plotly starlette uvicorn", 501))
-        ]
+def site(source: Source, hosts: Sequence[str], token: str | None, node: Node | None) -> Starlette:
+    """The application. Without ``token`` there is no page, and without ``node`` only the page."""
+    routes: list[Route | Mount] = [Route("/", PlainTextResponse(NEEDS_TOKEN, 403))]
     if node is not None:
         routes += _of_the_node(node)
+    if token is not None:
+        routes.append(Mount("/{token}", _behind(token, Router(_of_the_page(source)))))
     return Starlette(routes=routes, middleware=[Middleware(Guard, hosts=hosts)])
+
+
+def _behind(token: str, page: ASGIApp) -> ASGIApp:
+    """The token is a part of the path, because a browser would send an HTTP cookie to all ports of the machine."""
+
+    async def check(scope: Scope, receive: Receive, send: Send) -> None:
+        is_right = hmac.compare_digest(scope["path_params"]["token"].encode(errors="replace"), token.encode())
+        answer = page if is_right else PlainTextResponse(NEEDS_TOKEN, 403)
+        await answer(scope, receive, send)
+
+    return check
 
 
 def _of_the_page(source: Source) -> list[Route | Mount]:

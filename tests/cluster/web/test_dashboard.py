@@ -40,7 +40,7 @@ from harness.cluster import Cluster, new_cluster
 from harness.internals import service_of
 from harness.process.processes import Echo
 from harness.waiting import block_until, until
-from harness.web.asgi import get
+from harness.web.asgi import PAGE, TOKEN, get
 
 BOB = "bob@127.0.0.1"
 LONG = "worker-0123456789abcdef0123456789abcdef"  # as long as the name of a client
@@ -53,21 +53,21 @@ EVIL = "<script>alert(1)</script>"
 @pytest.mark.slow
 async def test_the_page_shows_the_cluster_and_probes_are_answered(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
-    site = app(alice)
+    site = app(alice, token=TOKEN)
     export_observer(bob)
     pid = await Echo.start(name="counter", node=bob)
     bob.registry.register("prices", pid)
     bob.maps.open("sessions")["user"] = 1
     bob.entities.register("room", Echo)
     await until(lambda: alice.registry.lookup("prices"))
-    page = await get(site, "/")
+    page = await get(site, PAGE)
     assert page.status == 200 and page.headers["cache-control"] == "no-cache"
     for text in (">bob@127.0.0.1</a>", "offers <b>prices</b>", "sessions", "room", "broadcast tree"):
         assert text in page.text, text
-    detail = await get(site, f"/?node={bob.name}")
+    detail = await get(site, f"{PAGE}?node={bob.name}")
     assert f"<h2>{bob.name}</h2>" in detail.text and "Peers" in detail.text and "counter" in detail.text
     assert "counter" not in page.text, "an empty mailbox says nothing"
-    nobody = await get(site, f"/?node={EVIL}")
+    nobody = await get(site, f"{PAGE}?node={EVIL}")
     assert nobody.status == 200 and "No details: it is not in the cluster" in nobody.text
     assert EVIL not in nobody.text
 
@@ -76,8 +76,8 @@ async def test_the_page_shows_the_cluster_and_probes_are_answered(cluster: Clust
     metrics = await get(site, "/metrics")
     assert metrics.headers["content-type"].startswith("text/plain")
     assert 'barrel_p2p_channel_count{node="alice@127.0.0.1"} 1' in metrics.text
-    assert "Plotly" in (await get(site, "/plotly/plotly.min.js")).text
-    assert "refresh" in (await get(site, "/page/page.js")).text
+    assert "Plotly" in (await get(site, f"{PAGE}plotly/plotly.min.js")).text
+    assert "refresh" in (await get(site, f"{PAGE}page/page.js")).text
 
 
 @pytest.mark.slow
@@ -103,7 +103,7 @@ async def test_the_page_and_top_show_problems_hosts_and_schedules(cluster: Clust
                 if all(re.search(pattern, text) for pattern in wanted):
                     break
                 await asyncio.sleep(0.1)
-        page = (await get(app(alice), "/")).text
+        page = (await get(app(alice, token=TOKEN), PAGE)).text
     assert all(part in page for part in (">schedule fails<", ">unready<", ">voters<", ">report<")) and EVIL not in page
 
 
@@ -115,7 +115,7 @@ async def test_a_client_is_no_node_that_fails_to_answer(tmp_path: Path) -> None:
         async with client(cookie=COOKIE, discovery_dir=tmp_path / "discovery", contact_nodes=[node.name]) as worker:
             await until(lambda: worker.name in service_of(node, Overlay).linked)
             now = await crawl(Source.within(node), 10)
-            page = (await get(app(node), "/")).text
+            page = (await get(app(node, token=TOKEN), PAGE)).text
     text = View(node.name).frame(now, now, "")
     assert "1 node and 1 client" in text and "map prices 1" in text and "not observable" not in text
     assert "1 client" in page and "a client" in page
@@ -140,7 +140,7 @@ async def test_recent_events_tell_who_came_and_went_and_why(cluster: Cluster) ->
     await until(lambda: not alice.registry.lookup("prices"))
     await bob.stop()
     await until(lambda: next(iter(service_of(alice, RecentEvents)))[1] == "node_down")
-    page = (await get(app(alice), "/")).text
+    page = (await get(app(alice, token=TOKEN), PAGE)).text
     for text in ("</a> is gone", "</a> lost the service <b>prices</b>: ValueError: no apples", "</a> joined"):
         assert text in page, text
 
@@ -148,10 +148,10 @@ async def test_recent_events_tell_who_came_and_went_and_why(cluster: Cluster) ->
 async def test_a_node_that_does_not_run_is_not_ready(tmp_path: Path) -> None:
     async with new_cluster(tmp_path):
         node = Node("carol@127.0.0.1", data_dir=tmp_path / "carol", cookie="c")
-        site = app(node)
-        assert (await get(site, "/readyz")).status == (await get(site, "/")).status == 503
+        site = app(node, token=TOKEN)
+        assert (await get(site, "/readyz")).status == (await get(site, PAGE)).status == 503
         async with node:
-            assert (await get(site, "/readyz")).status == (await get(site, "/")).status == 200
+            assert (await get(site, "/readyz")).status == (await get(site, PAGE)).status == 200
         assert (await get(site, "/readyz")).status == 503
 
 
@@ -162,7 +162,7 @@ async def test_readyz_gives_its_reasons_but_not_to_other_websites(alice: Node) -
         async def init(self):
             await loaded.wait()
 
-    site = app(alice)
+    site = app(alice, token=TOKEN)
     start = asyncio.create_task(Model.start(name=via("pool", "embeddings"), node=alice))
     await until(lambda: not alice.ready)
     unready = f"{alice.name} is not ready"
@@ -177,17 +177,17 @@ async def test_readyz_gives_its_reasons_but_not_to_other_websites(alice: Node) -
 
 @pytest.mark.slow
 async def test_other_websites_can_t_read_it_through_a_name_of_their_own(alice: Node) -> None:
-    site = app(alice, hosts=["ops.example.com"])
+    site = app(alice, token=TOKEN, hosts=["ops.example.com"])
     for host in ("localhost", "127.0.0.1:80", "[::1]:8000", "10.0.0.7", "OPS.example.com"):
-        assert (await get(site, "/", host)).status == 200, host
+        assert (await get(site, PAGE, host)).status == 200, host
     for host in ("evil.example", "127.0.0.1.evil.example:8000", "localhost.evil.example", "", "[::1"):
-        for path in ("/", "/metrics"):
+        for path in (PAGE, "/metrics"):
             refused = await get(site, path, host)
             assert refused.status == 421 and alice.name not in refused.text, host
     assert (await get(site, "/healthz", "pod-7")).status == 200, "probes use any name"
-    single = app(alice, hosts="ops.example.com")
-    assert [(await get(single, "/", host)).status for host in ("ops.example.com", "o")] == [200, 421]
-    policy = (await get(site, "/")).headers["content-security-policy"]
+    single = app(alice, token=TOKEN, hosts="ops.example.com")
+    assert [(await get(single, PAGE, host)).status for host in ("ops.example.com", "o")] == [200, 421]
+    policy = (await get(site, PAGE)).headers["content-security-policy"]
     assert "script-src 'self';" in policy and "frame-ancestors 'none'" in policy
 
 
@@ -214,8 +214,8 @@ async def test_names_from_other_nodes_are_text(cluster: Cluster) -> None:
 
     liar.export(lie, module="barrel_p2p_observer", name="snapshot")
     await until(lambda: alice.registry.lookup(EVIL))
-    site = app(alice)
-    for target in ("/", f"/?node={liar.name}", f"/?node={bob.name}"):
+    site = app(alice, token=TOKEN)
+    for target in (PAGE, f"{PAGE}?node={liar.name}", f"{PAGE}?node={bob.name}"):
         page = (await get(site, target)).text
         assert EVIL not in page and "&lt;script&gt;alert(1)&lt;/script&gt;" in page
         assert page.count("<script") == page.count("</script>") == 3
@@ -229,21 +229,43 @@ async def test_browsers_share_the_looks_and_without_browsers_nothing_is_asked(al
         asked.append(function)
         return await inner.ask(function, path)
 
-    site = make_app(Source(inner.target, ask), ())
+    site = make_app(Source(inner.target, ask), (), TOKEN)
     assert not asked
-    pages = await asyncio.gather(*(get(site, "/") for _ in range(20)))
+    pages = await asyncio.gather(*(get(site, PAGE) for _ in range(20)))
     assert {page.status for page in pages} == {200} and sorted(asked) == ["directory", "snapshot"]
-    assert (await get(site, "/metrics")).status == 404, "the node of the command is nobody's business"
+    assert (await get(site, "/metrics")).status != 200, "the node of the command is nobody's business"
 
 
 @pytest.mark.parametrize("package", ["plotly", "jinja2"])
 async def test_only_the_page_needs_more_than_starlette(cluster, monkeypatch, package):
     monkeypatch.delitem(sys.modules, "barrel_p2p.web.site", raising=False)
     monkeypatch.setitem(sys.modules, package, None)
-    site = app(await cluster.node("alice"))
+    alice = await cluster.node("alice")
+    site = app(alice)
     assert (await get(site, "/readyz")).status == 200
     assert (await get(site, "/metrics")).status == 200
-    assert "needs its extra" in (await get(site, "/")).text
+    with pytest.raises(ConfigError, match="needs its extra"):
+        app(alice, token=TOKEN)
+
+
+@pytest.mark.slow
+async def test_the_page_needs_its_token_and_probes_need_none(alice: Node) -> None:
+    wrong = ("/", f"/{TOKEN[:-1]}/", f"/{TOKEN}x/", "/%C3%A9\xe9/", "/page/page.js", f"/?token={TOKEN}", f"/x{PAGE}")
+    for site in (app(alice), app(alice, token=TOKEN)):
+        for path in wrong:
+            refused = await get(site, path)
+            assert refused.status in (403, 404) and alice.name not in refused.text and TOKEN not in refused.text, path
+        assert "web.app(node, token=...)" in (await get(site, "/")).text
+        assert [(await get(site, path)).status for path in ("/healthz", "/readyz", "/metrics")] == [200] * 3
+    assert (await get(app(alice), PAGE)).status == 404
+    assert alice.name in (await get(site, PAGE)).text
+    assert (await get(site, PAGE.rstrip("/"))).headers["location"].endswith(PAGE)
+
+
+@pytest.mark.parametrize("token", ["", "secret", f"{TOKEN}/", f"{TOKEN}\n", TOKEN.encode(), "x" * 256])
+def test_a_token_is_long_and_fits_into_a_link(token) -> None:
+    with pytest.raises(ConfigError, match="20 to 255 letters"):
+        app(Node("a@127.0.0.1"), token=token)
 
 
 def test_without_the_extra_the_error_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -272,6 +294,20 @@ NAMES_ARE_INSIDE = """() => {
 
 
 @pytest.mark.slow
+def test_the_command_takes_its_token_from_a_private_file(shell: Shell) -> None:
+    shell.start(BOB, "--observable")
+    shell.run("cookie", "token")
+    words = ["dashboard", BOB, "--port", "0", "--no-browser", "--token-file", "token"]
+    command = subprocess.Popen([*BARREL, *words], cwd=shell.directory, env=shell.environ, stdout=subprocess.PIPE)
+    with command:
+        line = command.stdout.readline().decode()
+        command.kill()
+    assert f"/{(shell.directory / 'token').read_text().strip()}/ " in line
+    (shell.directory / "token").chmod(0o644)
+    assert "chmod 600" in shell.run(*words, status=2)
+
+
+@pytest.mark.slow
 def test_clicks_show_the_details_of_nodes(shell: Shell) -> None:
     chromium = needs.program("chromium")
     from playwright.sync_api import expect, sync_playwright
@@ -280,7 +316,7 @@ def test_clicks_show_the_details_of_nodes(shell: Shell) -> None:
     shell.start("alice@127.0.0.1", "--observable", "--contact-nodes", BOB)
     shell.start(f"{LONG}@127.0.0.1", "--contact-nodes", BOB)
     browser = shell.directory / "browser"  # what the command opens
-    browser.write_text('#!/bin/sh\necho "$1" > opened\n')
+    browser.write_text('#!/bin/sh\necho "$1" > draft\nmv draft opened\n')
     browser.chmod(0o755)
     command = subprocess.Popen(
         [*BARREL, "dashboard", BOB, "--port", "0"], cwd=shell.directory,
@@ -288,10 +324,11 @@ def test_clicks_show_the_details_of_nodes(shell: Shell) -> None:
     )  # fmt: skip
     shell.nodes.append(command)
     assert command.stdout is not None
-    url = re.search(r"http://127\.0\.0\.1:\d+/", command.stdout.readline())
+    url = re.search(r"http://127\.0\.0\.1:\d+/\w{64}/", command.stdout.readline())
     assert url is not None
     block_until(lambda: (shell.directory / "opened").exists())
-    assert (shell.directory / "opened").read_text() == f"{url[0]}\n"
+    opened = (shell.directory / "opened").read_text().strip()
+    assert opened.startswith("file:"), "other users can read the arguments of the browser"
 
     with sync_playwright() as driver:
         window = driver.chromium.launch(
@@ -303,8 +340,9 @@ def test_clicks_show_the_details_of_nodes(shell: Shell) -> None:
         complaints: list[Any] = []
         page.on("console", lambda message: complaints.append(message.text))
         page.on("pageerror", complaints.append)
-        page.on("request", lambda request: request.url.startswith((url[0], "data:")) or complaints.append(request.url))
-        page.goto(url[0])
+        own = (opened, url[0], "data:")
+        page.on("request", lambda request: request.url.startswith(own) or complaints.append(request.url))
+        page.goto(opened)
         expect(page.locator("#services")).to_contain_text("prices")
         expect(page.locator("#nodes")).to_contain_text("alice@127.0.0.1")
         page.locator("#nodes").get_by_text("alice@127.0.0.1").click()

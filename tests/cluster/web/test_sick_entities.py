@@ -13,6 +13,7 @@ from barrel_p2p.testing.local import COOKIE, LocalCluster
 from harness import needs
 from harness.cli.shell import Shell
 from harness.waiting import until
+from harness.web.asgi import PAGE, TOKEN
 
 pytestmark = pytest.mark.slow
 
@@ -62,7 +63,7 @@ async def first_screen(node, chromium):
     import uvicorn
     from playwright.async_api import async_playwright
 
-    server = uvicorn.Server(uvicorn.Config(web.app(node), port=0, log_config=None, ws="none"))
+    server = uvicorn.Server(uvicorn.Config(web.app(node, token=TOKEN), port=0, log_config=None, ws="none"))
     serving = asyncio.create_task(server.serve())
     await until(lambda: server.started)
     try:
@@ -72,7 +73,7 @@ async def first_screen(node, chromium):
             )
             page = await browser.new_page(viewport={"width": 1280, "height": 640})
             page.set_default_timeout(60_000)
-            await page.goto(f"http://127.0.0.1:{server.servers[0].sockets[0].getsockname()[1]}/")
+            await page.goto(f"http://127.0.0.1:{server.servers[0].sockets[0].getsockname()[1]}{PAGE}")
             await page.locator("#entities polyline").first.wait_for(state="attached")
             rows = await page.evaluate(
                 """[...document.querySelectorAll("tr")]

@@ -7,6 +7,9 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 
+TOKEN = "the-token-of-the-dashboard"
+PAGE = f"/{TOKEN}/"
+
 
 @dataclass
 class Answer:

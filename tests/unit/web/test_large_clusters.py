@@ -13,7 +13,7 @@ from barrel_p2p.term.types import Atom, Pid
 from barrel_p2p.web.extra import make_app
 from barrel_p2p.web.watch import MAX_NODES
 from harness.observe.snapshots import snapshot
-from harness.web.asgi import get
+from harness.web.asgi import PAGE, TOKEN, get
 
 NODES = [Atom(f"worker-{number}@h") for number in range(3 * MAX_NODES)]
 DIRECTORY = {"members": len(NODES), "service_count": 0, "services": [], "events": []}
@@ -32,7 +32,7 @@ def test_a_look_asks_a_limited_number_of_nodes() -> None:
         place = NODES.index(name)
         return snapshot(name, eager=tuple(NODES[(place + step) % len(NODES)] for step in (-2, -1, 1, 2)))
 
-    page = asyncio.run(get(make_app(Source(NODES[0], ask), ()), "/")).text
+    page = asyncio.run(get(make_app(Source(NODES[0], ask), (), TOKEN), PAGE)).text
     assert page.count("?node=worker-") >= 24 and f"{len(asked)} shown" in page and f"<dd>{len(NODES)}</dd>" in page
     assert 24 < len(asked) <= MAX_NODES and set(asked.values()) == {1}
 
@@ -60,5 +60,5 @@ def test_a_member_that_sends_more_than_anyone_can_read_is_named(lie: dict[str, A
             return DIRECTORY
         return snapshot(NODES[1], **lie) if path else snapshot(NODES[0], eager=(NODES[1],))
 
-    page = asyncio.run(get(make_app(Source(NODES[0], ask), ()), f"/?node={NODES[1]}")).text
+    page = asyncio.run(get(make_app(Source(NODES[0], ask), (), TOKEN), f"{PAGE}?node={NODES[1]}")).text
     assert f"No details: {NODES[1]} sent an invalid snapshot" in page
