@@ -16,6 +16,7 @@ chooses one loop for all. A test that fails shows its loop.
 from __future__ import annotations
 
 import asyncio
+import atexit
 import gc
 import os
 import shutil
@@ -60,6 +61,12 @@ if (
 # Some tests write programs and run them, which a container's /dev/shm forbids.
 if (memory := directory_in_memory()) and not os.statvfs(memory).f_flag & os.ST_NOEXEC:
     os.environ["TMPDIR"] = tempfile.tempdir = memory  # for ``tmp_path``, and for the programs that tests start
+
+# Nodes without a secret take one from the variables, or make one in the home directory.
+for variable in [name for name in os.environ if name.startswith("BARREL_")]:
+    del os.environ[variable]
+os.environ["XDG_DATA_HOME"] = tempfile.mkdtemp(prefix="barrel_p2p-home-")
+atexit.register(shutil.rmtree, os.environ["XDG_DATA_HOME"], ignore_errors=True)
 
 # The schedulers of Erlang nodes spin before they sleep, which takes the cores from other tests.
 os.environ["ERL_AFLAGS"] = "+sbwt none +sbwtdcpu none +sbwtdio none"

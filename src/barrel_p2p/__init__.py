@@ -2,7 +2,7 @@
 
 ::
 
-    async with Node("alice@127.0.0.1", cookie="secret") as node:
+    async with Node("alice@127.0.0.1") as node:
         print(await call(("counter", "bob@127.0.0.1"), "inc"))
 
 Start with ``Node``: it hands out the services of a cluster. ``spawn``, ``send``, ``receive``, ``link`` and ``monitor``

@@ -16,7 +16,7 @@ from barrel_p2p.term.codec import MAX_DEPTH, Codec
 from barrel_p2p.term.node_name import validate_node_name, validate_node_pattern
 
 MIN_SECRET: Final = 32  # characters of a cluster secret; strangers see public keys, and could guess a short one
-DEFAULT_COOKIE = "barrel_p2p"  # the default of the Erlang library
+DEFAULT_COOKIE = "barrel_p2p"  # the default of the Erlang library; without a cookie, keys keep strangers out
 MAX_COOKIE: Final = 255  # characters
 COOKIES: Final = ("cookie", "second_cookie")
 SECRETS_WITH_FILES: Final = (*COOKIES, "cluster_secret")  # each has a second option, which ends with ``_file``
@@ -25,6 +25,7 @@ SECRETS: Final = frozenset({*SECRETS_WITH_FILES, "entity_store"})  # never in an
 _MAY_BE_SECRET: Final = re.compile(
     rf"(?i)://|(cookie|secret|entity.store|password)\w*\W*[=:\s]|[\w+/=]{{{MIN_SECRET}}}"
 )
+_NO_VALUE: Final = frozenset({"none", "null", "nil"})  # what templates write for a missing value
 HIDDEN: Final = "<hidden, because it may contain a secret>"
 
 Address = tuple[str, int]  # an IP address or host name, and a port
@@ -125,7 +126,8 @@ class Options(MembershipOptions):
     """Name that the certificate of each dialled node must have. OTP's ``server_name_indication``. None: the address in
     the name of that node."""
     listen_host: str | None = None
-    """IP address to bind. None: the IP address in the node's name, else 0.0.0.0, or :: for an IPv6-only DNS name."""
+    """IP address to bind. None: the IP address in the node's name, or 127.0.0.1 for ``localhost``. For another DNS
+    name it is 0.0.0.0, or :: if that name has only IPv6 addresses."""
     listen_port: int = 0
     """Port to bind: a UDP port over QUIC, else a TCP port. 0 takes a free port, as in OTP."""
     epmd_port: int | None = None
@@ -161,9 +163,9 @@ class Options(MembershipOptions):
     lease_ms: int = 10_000
     """How long this node counts as alive after others last heard of it. Then they hide its services. The node renews
     its lease five times in this period. The default lets its event loop be blocked for seconds."""
-    cookie: str = field(default=DEFAULT_COOKIE, repr=False)
-    """Shared secret of the cluster. The default is public, and is refused over ``inet_tcp``. ``barrel cookie`` makes a
-    good one."""
+    cookie: str | None = field(default=None, repr=False)
+    """Shared secret of a cluster with Erlang nodes. ``inet_tcp`` and ``inet_tls`` need it. ``barrel_p2p`` is the public
+    default of the Erlang library."""
     cookie_file: str | Path | None = None
     """File to read the cookie from, such as Erlang's ``~/.erlang.cookie``. Only its owner may have access to it."""
     second_cookie: str | None = field(default=None, repr=False)
@@ -171,17 +173,17 @@ class Options(MembershipOptions):
     second_cookie_file: str | Path | None = None
     """File to read ``second_cookie`` from. Only its owner may have access to it."""
     cluster_secret: str | None = field(default=None, repr=False)
-    """Secret from which each node derives the keys of all members, so nobody needs pins. It needs QUIC and at least 32
+    """Shared secret of the cluster, from which each node derives the keys of all members. It needs QUIC and at least 32
     characters, and implies ``strict``. Given two secrets with a space between them, a node uses the first and accepts
-    both."""
+    both. Without it and without a cookie, a node admits only its user's programs on its machine."""
     cluster_secret_file: str | Path | None = None
     """File to read ``cluster_secret`` from. Only its owner may have access to it."""
     trust_mode: Literal["tofu", "strict"] = "tofu"
-    """``tofu`` (trust on first use) pins the first key that a node presents. ``strict`` accepts only keys that were
-    pinned before."""
+    """``tofu`` (trust on first use) pins the first key that a node presents, and needs a cookie. ``strict`` accepts
+    only keys that were pinned before, or that follow from the ``cluster_secret``."""
     cookie_only_nodes: tuple[str, ...] = ()
-    """Nodes that may skip the key exchange, as patterns ``name@address``. Each half may be ``*``. Refused with the
-    default cookie."""
+    """Nodes that may skip the key exchange, as patterns ``name@address``. Each half may be ``*``. It needs a cookie of
+    your own."""
     admin_nodes: tuple[str, ...] = ()
     """Nodes that may inspect and control this node's processes, manage its entities and their saved states, and remove
     its pins. Patterns are ``name@address``, and each half may be ``*``."""
@@ -262,14 +264,14 @@ class Options(MembershipOptions):
         for name in SECRETS_WITH_FILES:
             file = getattr(options, f"{name}_file")
             if file is not None:
-                if name in given:
+                if given.get(name) is not None:
                     raise ConfigError(f"{name} and {name}_file exclude each other: remove one of them", f"{name}_file")
                 changed: Any = {name: _read_secret(name, Path(file).expanduser())}
                 options = replace(options, **changed)
+        if isinstance(options.second_cookie, str) and options.second_cookie.strip(" \t\r\n'\"").lower() in _NO_VALUE:
+            options = replace(options, second_cookie=None)  # That word must not let a peer in.
         options._check()
-        if options.cluster_secret is not None:
-            if given.get("trust_mode") == "tofu":
-                raise ConfigError("trust_mode can't be 'tofu' with a cluster_secret: remove one of them", "trust_mode")
+        if options.cluster_secret is not None and "trust_mode" not in given:
             options = replace(options, trust_mode="strict")
         if options.discovery_dir is not None:  # it must stay where it is when the program changes its directory
             options = replace(options, discovery_dir=Path(options.discovery_dir).absolute())
@@ -278,10 +280,26 @@ class Options(MembershipOptions):
         return options
 
     @property
+    def uses_user_secret(self) -> bool:
+        """Whether no option says who may connect. The node then admits its user's programs, on loopback."""
+        is_chosen = self.cookie is not None or self.cluster_secret is not None or self.trust_mode == "strict"
+        return not is_chosen and not self.over_tcp
+
+    @property
+    def derives_keys(self) -> bool:
+        """Whether the node's key follows from a secret. Otherwise it is in the data directory."""
+        return self.cluster_secret is not None or self.uses_user_secret
+
+    @property
+    def dialling_cookie(self) -> str:
+        """The cookie that this node proves. The handshake needs one, even where only the keys count."""
+        return DEFAULT_COOKIE if self.cookie is None else self.cookie
+
+    @property
     def cookies(self) -> dict[str, str]:
         """The cookies that let a peer in, by the names of their options."""
         second = {} if self.second_cookie is None else {"second_cookie": self.second_cookie}
-        return {"cookie": self.cookie, **second}
+        return {"cookie": self.dialling_cookie, **second}
 
     @property
     def over_tcp(self) -> bool:
@@ -374,12 +392,9 @@ class Options(MembershipOptions):
             if self.over_tcp:
                 text = f"cluster_secret needs the carrier barrel_p2p: {self.proto_dist} has no keys of nodes"
                 raise ConfigError(text, "cluster_secret")
-        if self.cookie_only_nodes and self.cookie == DEFAULT_COOKIE:
-            raise ConfigError(
-                "cookie_only_nodes lets nodes in with the cookie alone, and the cookie is the public default: set "
-                "cookie=",
-                "cookie_only_nodes",
-            )
+        if self.cookie_only_nodes and self.dialling_cookie == DEFAULT_COOKIE:
+            text = "cookie_only_nodes lets nodes in with the cookie alone, so it needs one that isn't public"
+            raise ConfigError(f"{text}: set cookie=", "cookie_only_nodes")
         if self.cookie_only_nodes and self.second_cookie == DEFAULT_COOKIE:
             text = "cookie_only_nodes lets nodes in with a cookie alone, and second_cookie is the public default"
             raise ConfigError(f"{text}: remove it", "second_cookie")

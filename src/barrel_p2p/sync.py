@@ -37,7 +37,7 @@ def client(**options: Unpack[NodeOptions]) -> Client:
 
     ::
 
-        cluster = barrel_p2p.sync.client(cookie="secret")
+        cluster = barrel_p2p.sync.client()
         total = cluster.call(("counter", "bob@127.0.0.1"), "total")
 
     In async code, use ``barrel_p2p.client`` instead.

@@ -6,6 +6,7 @@ breaks of ``breaks.py`` excuse a test.
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import sys
@@ -115,4 +116,4 @@ if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as tree:
         shutil.copytree(built(COMMITS[-1]).tree, tree, dirs_exist_ok=True)
         shutil.copy(ROOT / NETWORK, f"{tree}/{NETWORK}")
-        sys.exit(subprocess.call(command, cwd=tree))
+        sys.exit(subprocess.call(command, cwd=tree, env=os.environ | {"XDG_DATA_HOME": f"{tree}/home"}))

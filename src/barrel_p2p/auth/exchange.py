@@ -339,6 +339,8 @@ class Exchange(ByteMachine[Authenticated]):
 # Some reasons are our own problem. The peer only hears what an Erlang node would tell it.
 WIRE_REASON = {"pin_damaged": "key_mismatch", "pins_full": "untrusted_key", "name_too_long": "untrusted_key"}
 
+_WITHOUT_SECRET = "A node without a secret admits only programs of its user that have no secret either"
+
 # The meaning of the acceptor's word for the dialer, and what to do.
 REFUSALS = {
     "key_mismatch": (
@@ -349,8 +351,8 @@ REFUSALS = {
     ),
     "untrusted_key": (
         "it has no key pinned for our name, and accepts no new one: it has a cluster_secret that differs from ours, is "
-        "in strict mode, or has no room for more pins. Give this node the same cluster_secret, or let its operator pin "
-        "our key"
+        "in strict mode, or has no room for more pins. Give both nodes the same cluster_secret, or let its operator "
+        f"pin our key. {_WITHOUT_SECRET}"
     ),
     "signature_invalid": (
         "our signature does not fit this connection. Something between us relays TLS, or a key is wrong"
@@ -388,7 +390,7 @@ def pin_fault(verdict: PinVerdict, peer: Atom, key: bytes) -> tuple[str, str]:
     if verdict.word == "stolen":
         return "key_mismatch", (
             f"{peer} presented the key {presented}, but its name contains the fingerprint of another key. Either "
-            "it has another cluster_secret than this node, or somebody else uses the name of a client."
+            f"it has other secrets than this node, or somebody else uses the name of a client. {_WITHOUT_SECRET}."
         )
     if verdict.word == "damaged":
         return "pin_damaged", (
@@ -409,5 +411,5 @@ def pin_fault(verdict: PinVerdict, peer: Atom, key: bytes) -> tuple[str, str]:
         )
     return "untrusted_key", (
         f"No key is pinned for {peer}, and this node accepts no other keys, because it has a cluster_secret or is in "
-        f"strict mode. If {peer} is a member, give it the same cluster_secret. {allow}"
+        f"strict mode. If {peer} is a member, give both nodes the same cluster_secret. {_WITHOUT_SECRET}. {allow}"
     )

@@ -233,7 +233,8 @@ class TrustStore:
     presents, and pins it. ``strict`` refuses the node. Both modes refuse any key but the pinned one.
 
     With ``derived``, a node without a pin is accepted if its key is derived from the secret of the cluster. No pin is
-    made for it.
+    made for it. With ``prefers_derived``, such a key also wins over a pin. That is for the secret of a user, whose
+    directories keep pins from earlier experiments.
 
     ``vouches_for`` may accept a key in spite of another pin, which stays as it is. Only the ``barrel`` command sets it.
 
@@ -257,6 +258,7 @@ class TrustStore:
             raise ConfigError(f"trust_mode must be 'tofu' (trust on first use) or 'strict', not {mode!r}")
         self.mode: TrustMode = mode
         self._derived = derived
+        self.prefers_derived = False
         self.vouches_for: Callable[[Atom, bytes], bool] = lambda name, key: False
         self.directory = Path(directory) / "trusted"
         self._pins: dict[Atom, bytes] = {}  # until ``unpin`` or ``MAX_PINS``; the longest unused first
@@ -272,11 +274,12 @@ class TrustStore:
         """Judge the key that a node presents, without any change."""
         pinned = self._pins.get(name)
         if pinned is not None:
-            is_trusted = pinned == key or self.vouches_for(name, key)
+            is_preferred = self.prefers_derived and self._is_derived(name, key)
+            is_trusted = pinned == key or is_preferred or self.vouches_for(name, key)
             return PinVerdict("accept") if is_trusted else PinVerdict("mismatch", pinned)
         if name in self._damaged:
             return PinVerdict("damaged")
-        if self._derived is not None and self._derived.is_key_of(name, key):
+        if self._is_derived(name, key):
             return PinVerdict("accept")
         digits = fingerprint_in(name)
         if digits is not None and not fingerprint_hex(key).startswith(digits):
@@ -290,6 +293,9 @@ class TrustStore:
         if len(self._pins) >= MAX_PINS and self._unused() is None:
             return PinVerdict("full")
         return PinVerdict("new")
+
+    def _is_derived(self, name: Atom, key: bytes) -> bool:
+        return self._derived is not None and self._derived.is_key_of(name, key)
 
     def meet(self, name: Atom, key: bytes) -> None:
         """Pin the key of a node that was here for the first time. A full store forgets an unused pin for it.
@@ -315,7 +321,7 @@ class TrustStore:
     def used(self, name: Atom) -> None:
         """Note that the node ``name`` is here, so that its pin stays. A derived key needs no pin any more."""
         with self._lock:
-            if self._derived is not None and name in self._pins and self._derived.is_key_of(name, self._pins[name]):
+            if name in self._pins and self._is_derived(name, self._pins[name]):
                 self.unpin(name)
             key = self._pins.pop(name, None)
             if key is not None:

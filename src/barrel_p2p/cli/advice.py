@@ -77,7 +77,8 @@ TABLE: dict[str, Advice] = {
     "untrusted_key": Advice(
         "key",
         HERE + " (strict mode or a cluster_secret): no key is pinned for it",
-        "If it is a member, give it the same cluster_secret. Otherwise, ask its operator for the fingerprint. If it "
+        "Give this command the node's secrets, such as --cluster-secret-file or --cookie-file: without any, it reaches "
+        "only your own nodes that have none. In strict mode, ask its operator for the fingerprint. If it "
         "matches the presented one, pin the key:",
         ("barrel keys pin {node} {presented}{ours}",),
     ),
@@ -85,7 +86,8 @@ TABLE: dict[str, Advice] = {
         "key",
         THERE + ": our key is not pinned there, and it has a cluster_secret, is in strict mode or has no room for pins",
         "If our key is pinned there under another name, pass that name with --as. "
-        "If the cluster has a secret, add --cluster-secret-file. Otherwise, its operator stops the node, pins our key "
+        "If the cluster has a secret, add --cluster-secret-file. If the node has no secret, run this command as its "
+        "user, with no secret either. Otherwise, its operator stops the node, pins our key "
         "and starts it again:",
         ("barrel keys pin {own_name} {own_key} --data-dir ITS_DATA_DIR",),
     ),

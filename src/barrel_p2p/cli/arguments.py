@@ -6,7 +6,6 @@ import argparse
 import difflib
 import os
 import shutil
-import sys
 import textwrap
 from collections.abc import Callable, Sequence
 from typing import Any, NoReturn
@@ -16,7 +15,6 @@ from barrel_p2p.node.config import SETTINGS, Given, config_file, gather
 from barrel_p2p.node.config.settings import Setting
 from barrel_p2p.node.config.values import NONE
 from barrel_p2p.options import HIDDEN, SECRETS, shown_value
-from barrel_p2p.support.platform import permissions
 from barrel_p2p.term.node_name import is_node_name
 
 _SETTING = "setting:"  # in front of an option's name among the parsed arguments
@@ -97,12 +95,7 @@ def given(arguments: argparse.Namespace) -> dict[str, Given]:
         if name.startswith(_SETTING) and value is not None
     }
     file = config_file(arguments.config or None, os.environ)
-    found = gather(file=file, environ=os.environ, arguments=texts)
-    in_file = [name for name in sorted(SECRETS & found.keys()) if found[name].source.startswith(f"{file}: ")]
-    secrets = " and the ".join(name for name in in_file if found[name].value is not None)
-    if file is not None and secrets and (exposure := permissions.open_to_others(file)):
-        print(f"barrel: {file} contains the {secrets}, and other users can read it: {exposure.remedy}", file=sys.stderr)
-    return found
+    return gather(file=file, environ=os.environ, arguments=texts)
 
 
 def _may_be_secret(word: str, words: list[str]) -> bool:

@@ -148,10 +148,10 @@ async def client(arguments: argparse.Namespace, *, connects: bool = True, joins:
             data_dir, alive = stack.enter_context(seat())
         else:
             data_dir, alive = given_dir, alive_name(KeyStore(given_dir / "keys").load_or_create().public_key)
-        name = arguments.own_name or f"{alive}@{await own_host(host_of(target), short=options.over_tcp)}"
+        name = arguments.own_name or f"{alive}@{await own_host(host_of(target), options)}"
         node = Node(name, **_node_options(found, options, data_dir, joins=joins))
         node._is_command = True
-        if given_dir is None:
+        if given_dir is None and not options.uses_user_secret:  # That secret needs no pins, and must move none.
             node._data_dir.keys = home() / "keys"  # all seats share the key and the pins
         async with node:
             if given_dir is None and node._kernel.carrier.keys is not None:

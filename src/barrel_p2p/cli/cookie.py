@@ -1,33 +1,32 @@
-"""``barrel cookie``: make a cookie that nobody can guess."""
+"""``barrel cookie``: make a secret that nobody can guess."""
 
 from __future__ import annotations
 
 import argparse
-import secrets
 from pathlib import Path
 
+from barrel_p2p.auth.user_secret import new_secret
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.exits import Usage
 from barrel_p2p.support.platform import filesystem
 
 TEXT = """\
-Print a random cookie for the nodes of a cluster, or write it into a new file that only you can read.
+Print a random secret, or write it into a new file that only you can read. It suits a cluster_secret, the token of the
+dashboard, and the cookie of a cluster with Erlang nodes.
 
-A short cookie can be guessed: Erlang's handshake gives a node's peer a digest of the cookie, and the peer can try
-millions of words a second.
+Don't invent a secret yourself. A node's peers get enough to try millions of guesses a second.
 """
-EXAMPLES = ("barrel cookie shop.cookie", "barrel start bob@10.0.0.2 --cookie-file shop.cookie")
-BYTES = 32
+EXAMPLES = ("barrel cookie cluster-secret", "barrel start bob@10.0.0.2 --cluster-secret-file cluster-secret")
 
 
 def parser(name: str) -> Parser:
     made = Parser(name, TEXT, EXAMPLES)
-    made.add_argument("file", metavar="FILE", nargs="?", help="write the cookie into this new file")
+    made.add_argument("file", metavar="FILE", nargs="?", help="write the secret into this new file")
     return made
 
 
 def run(arguments: argparse.Namespace) -> None:
-    cookie = secrets.token_hex(BYTES)  # letters and digits also suit erl -setcookie
+    cookie = new_secret()
     if arguments.file is None:
         print(cookie)
         return

@@ -190,7 +190,8 @@ class Examination:
         rest = f"without the optional {', '.join(lacking)}" if lacking else "and every optional one"
         self.list.passed("flags", f"all {len(explain(MANDATORY))} required flags {rest}; {kind}")
         options = self.visitor.options
-        public = options.cookie == DEFAULT_COOKIE and options.cluster_secret is None
+        is_guarded = options.derives_keys and self.node.keys.trust_mode == "strict"
+        public = options.dialling_cookie == DEFAULT_COOKIE and not is_guarded
         notes = ["It is the public default. Set your own cookie on all nodes."] if public else []
         self.list.passed("cookie", "the same on both sides", notes)
 

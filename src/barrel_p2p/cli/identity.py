@@ -3,6 +3,7 @@
 ::
 
     ~/.local/share/barrel-p2p/      (or in $XDG_DATA_HOME; on Windows in %LOCALAPPDATA%)
+        cluster-secret              the secret of nodes and commands that are given none
         keys/                       the user's key, and the pins of the nodes it has met
         1/, 2/, ...                 one data directory for each command that runs at the same time
 
@@ -22,13 +23,15 @@ from barrel_p2p import ConfigError
 from barrel_p2p.auth.endorsement_file import EndorsementFile
 from barrel_p2p.auth.fingerprint import fingerprint_hex
 from barrel_p2p.auth.keys import KeyStore
+from barrel_p2p.auth.user_secret import user_directory
 from barrel_p2p.disk.directory import DataDir, DirectoryInUse
 from barrel_p2p.disk.files import alone_in, make_private_directory, unusable
 from barrel_p2p.net.discovery.dns import resolve_host
 from barrel_p2p.net.discovery.lookup import resolved
 from barrel_p2p.node.client import own_address
+from barrel_p2p.options import Options
 from barrel_p2p.support.platform import permissions
-from barrel_p2p.support.platform.machine import data_home
+from barrel_p2p.term.node_name import LOCALHOST, LOOPBACK
 
 SEATS = 64  # commands of one user at the same time; a bound on the directories that they make
 
@@ -40,7 +43,7 @@ def home() -> Path:
         ConfigError: The user has no home directory.
     """
     try:
-        return data_home() / "barrel-p2p"
+        return user_directory()
     except RuntimeError:
         advice = "set XDG_DATA_HOME, or use --data-dir DIR"
         raise ConfigError(f"this user has no home directory to keep a key in: {advice}") from None
@@ -75,21 +78,21 @@ def alive_name(public_key: bytes, number: int = 1) -> str:
     return f"barrel-{fingerprint_hex(public_key)[:8]}{suffix}"
 
 
-async def own_host(target: str, *, short: bool = False) -> str:
+async def own_host(target: str, options: Options) -> str:
     """The host part of our name when we connect to a node on ``target``: our address as that host sees it.
 
     An Erlang node with a short name (no dot in its host) talks to short names only. So for a host without a dot it is
-    this host's own short name. ``localhost`` stays ``localhost`` if ``short``.
+    this host's own short name. ``localhost`` stays ``localhost`` over TCP.
     """
     if ":" in target:
         return own_address(target) or "::1"
-    if target == "localhost" and short:
+    if target == LOCALHOST and options.over_tcp:
         return target
-    if "." not in target and target != "localhost":
+    if "." not in target and target != LOCALHOST and not options.uses_user_secret:
         return socket.gethostname().partition(".")[0]
     # A node with a DNS name may run a release or a library that refuses IPv6 addresses in names.
     addresses = [address for address in await resolved(target, resolve_host) if ":" not in address]
-    return next(filter(None, map(own_address, addresses)), "127.0.0.1")
+    return next(filter(None, map(own_address, addresses)), LOOPBACK)
 
 
 def runs_with_first_key(data_dir: Path, key: bytes) -> bool:

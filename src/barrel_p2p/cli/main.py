@@ -56,11 +56,11 @@ Commands:
 {commands}
 
 Try it in two terminals, in the same directory:
-  BARREL_COOKIE=secret barrel start bob@127.0.0.1
-  BARREL_COOKIE=secret barrel ping bob@127.0.0.1
+  barrel start bob@127.0.0.1
+  barrel ping bob@127.0.0.1
 
 `barrel COMMAND --help` explains a command and shows examples.
-Options are also read from a TOML file (--config FILE) and from the environment (BARREL_COOKIE).
+Options are also read from a TOML file (--config FILE) and from the environment (BARREL_LISTEN_PORT).
 Exit status: 0 done, 1 the called function failed, 2 wrong usage or configuration, 3 no connection.
 """
 

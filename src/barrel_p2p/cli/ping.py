@@ -12,7 +12,7 @@ from barrel_p2p.cli.client import client, client_parser
 TEXT = "Connect to a node and check that it answers (net_adm:ping). Exit status 0 if it does, 3 if not."
 EXAMPLES = (
     "barrel ping bob@127.0.0.1",
-    "barrel ping bob@10.0.0.2 --cookie secret --peers bob@10.0.0.2=10.0.0.2:9100",
+    "barrel ping bob@10.0.0.2 --peers bob@10.0.0.2=10.0.0.2:9100",
     "barrel ping bob@10.0.0.2 --config node.toml && echo bob is up",
 )
 

@@ -37,7 +37,7 @@ shop:Cart,Order,billing:Account.
 """
 EXAMPLES = (
     "barrel start bob@127.0.0.1",
-    "BARREL_COOKIE=secret barrel start bob@10.0.0.2 --listen-port 9100",
+    "barrel start bob@10.0.0.2 --listen-port 9100 --cluster-secret-file cluster-secret",
     "barrel start bob@10.0.0.2 --config node.toml --app shop:main --log-level warning",
 )
 App = Callable[[Node], Awaitable[Any]]
@@ -181,8 +181,7 @@ def _status(result: Any) -> int:
 
 def _serve(node: Node, options: Options, command: CommandOptions, app: App | None) -> int:
     data_dir = Path(options.data_dir) if options.data_dir is not None else Path("data") / file_name_of(node.name)
-    is_derived = options.cluster_secret is not None or options.cluster_secret_file is not None
-    is_new = not is_derived and options.slots is None and not (data_dir / "keys" / "node.key").exists()
+    is_new = not options.derives_keys and options.slots is None and not (data_dir / "keys" / "node.key").exists()
 
     def up() -> None:
         if command.observable:

@@ -29,7 +29,7 @@ class ChannelLayer(BaseChannelLayer):  # type: ignore[misc]
         CHANNEL_LAYERS = {
             "default": {
                 "BACKEND": "barrel_p2p.contrib.channels.ChannelLayer",
-                "CONFIG": {"name": "web-{slot}@127.0.0.1", "slots": 8, "cookie_file": "cookie"},
+                "CONFIG": {"name": "web-{slot}@127.0.0.1", "slots": 8},
             }
         }
 

@@ -25,7 +25,7 @@ class Manager(AsyncPubSubManager):  # type: ignore[misc]
 
     ::
 
-        manager = Manager("web-{slot}@127.0.0.1", slots=8, cookie_file="cookie")
+        manager = Manager("web-{slot}@127.0.0.1", slots=8)
         sio = socketio.AsyncServer(async_mode="asgi", client_manager=manager)
 
     Args:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import os
 from pathlib import Path
 
-from barrel_p2p.disk.files import make_directory, require_own, unusable
+from barrel_p2p.disk.files import make_directory, require_own, unusable, write_atomic
 from barrel_p2p.disk.names import require_distinct
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.support.platform import filesystem
@@ -54,6 +55,7 @@ class DataDir:
         """
         if self._is_named_after_node:
             require_distinct(self.path)
+        is_only_ours = self._is_named_after_node or not os.path.lexists(self.path)  # Otherwise it may be a project.
         make_directory(self.path)
         require_own(self.path)
         path = self.path / LOCK_FILE
@@ -82,7 +84,16 @@ class DataDir:
         keep_from_children(self)
         if self.is_temporary:
             self._lock_directory()
+        if is_only_ours:
+            self._hide_from_git()
         return self
+
+    def _hide_from_git(self) -> None:
+        """Keep private keys and saved data out of ``git add -A``."""
+        path = self.path / ".gitignore"
+        if not os.path.lexists(path):
+            with contextlib.suppress(ConfigError):  # A node that has run here must also start on a full disk.
+                write_atomic(path, b"*\n", sync=False)
 
     def _lock_directory(self) -> None:
         try:

@@ -40,7 +40,7 @@ def instrument(node: Measured, meter_provider: MeterProvider | None = None) -> I
 
     ::
 
-        node = Node("alice@127.0.0.1", cookie="secret")
+        node = Node("alice@127.0.0.1")
         instrument(node)                  # before the start, because histograms miss earlier values
         async with node: ...
 

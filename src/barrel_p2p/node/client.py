@@ -14,9 +14,8 @@ import os
 import shutil
 import tempfile
 import time
-from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any, Final, Unpack
+from typing import Final, Unpack
 
 from barrel_p2p.auth.fingerprint import fingerprint_hex
 from barrel_p2p.auth.keys import Identity, KeyStore
@@ -26,19 +25,19 @@ from barrel_p2p.groups.service import GROUPS
 from barrel_p2p.net.host_watch import source_address
 from barrel_p2p.node.config import without_those_of_the_node
 from barrel_p2p.node.config.node_options import NodeOptions
-from barrel_p2p.node.config.settings import read_arguments
+from barrel_p2p.node.config.settings import checked_options
 from barrel_p2p.node.first_copy import FirstCopy
 from barrel_p2p.node.node import PING_S, Node
+from barrel_p2p.options import Options
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.registry.service import REGISTRY
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.platform import permissions
 from barrel_p2p.support.private_frames import private_frames
-from barrel_p2p.term.node_name import FINGERPRINT_DIGITS, host_of
+from barrel_p2p.term.node_name import FINGERPRINT_DIGITS, LOCALHOST, LOOPBACK, host_of
 from barrel_p2p.term.types import Atom
 
-LOOPBACK: Final = "127.0.0.1"
 ELSEWHERE: Final = "192.0.2.1"  # an address of RFC 5737 that belongs to nobody: packets to it take the default route
 ELSEWHERE_IPV6: Final = "2001:db8::1"  # the same, of RFC 3849
 PREFIX: Final = "barrel-p2p-client-"  # of temporary directories
@@ -53,7 +52,7 @@ def client(**options: Unpack[NodeOptions]) -> Node:
 
     ::
 
-        async with barrel_p2p.client(cookie="secret") as node:
+        async with barrel_p2p.client() as node:
             print(await call(("counter", "bob@127.0.0.1"), "total"))
 
     A client calls and sends as any node does. With ``contact_nodes`` it joins the cluster before the block begins, and
@@ -115,7 +114,7 @@ class Client(Visitor):
         options = without_those_of_the_node(options)
         if "name" in options:
             raise ConfigError("a client makes up its own name: use Node for a node with a given name", "name")
-        super().__init__(self._new_identity(_own_host(read_arguments(options))), **options)
+        super().__init__(self._new_identity(_own_host(checked_options(options))), **options)
 
     def _new_identity(self, host: str) -> Atom:
         """Make a key, and return the name that belongs to it."""
@@ -137,7 +136,7 @@ class Client(Visitor):
             raise ConfigError(f"a client needs a temporary directory: {error.strerror}; set TMPDIR") from None
         stack.callback(self._remove_directory, self._directory)
         self._data_dir = DataDir(self._directory, is_temporary=True)
-        if self.options.cluster_secret is None:
+        if not self.options.derives_keys:
             KeyStore(self._data_dir.keys).create(self._identity)
         await super()._start(stack)
 
@@ -160,19 +159,20 @@ def own_address(target: str) -> str | None:
     return source_address((target, 9))
 
 
-def _own_host(options: Mapping[str, Any]) -> str:
+def _own_host(options: Options) -> str:
     """The host at which the first known node finds this one. This host alone if no node is known."""
-    listen: str = options.get("listen_host") or "0.0.0.0"
+    listen = options.listen_host or "0.0.0.0"
     if listen not in ("0.0.0.0", "::"):
         return listen
-    known: Iterable[str] = (*options.get("contact_nodes", ()), *options.get("peers", {}))
-    for name in known:
+    for name in (*options.contact_nodes, *options.peers):
         host = host_of(name)
-        if host == "localhost":
+        if host.lower() == LOCALHOST:
             return LOOPBACK
         try:
             target = str(ipaddress.ip_address(host))
         except ValueError:
+            if options.uses_user_secret:  # The name must belong to this machine.
+                return LOOPBACK
             target = ELSEWHERE  # resolving a host name could take seconds
         address = own_address(target)
         if address is None and name.startswith("dns:"):  # Without IPv4, such contacts have IPv6 in their names too.

@@ -50,7 +50,7 @@ def run(main: Main[Result], name: str, **options: Unpack[NodeOptions]) -> Result
             await asyncio.Event().wait()
 
         if __name__ == "__main__":
-            barrel_p2p.run(main, "bob@127.0.0.1", cookie="secret")
+            barrel_p2p.run(main, "bob@127.0.0.1")
 
     The function is a process of the node. In both cases the node stops in order: it finishes the calls of other nodes
     first, and then ends its processes. A second signal ends the program at once.

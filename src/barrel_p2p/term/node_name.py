@@ -19,6 +19,8 @@ from barrel_p2p.term.types import Atom
 
 MAX_NAME = 255  # bytes, as in OTP: the limit of an atom, and of a name in HELLO and in the distribution handshake
 
+LOOPBACK = "127.0.0.1"
+LOCALHOST = "localhost"  # in a name it means loopback, whatever a resolver says
 FINGERPRINT_DIGITS = 32  # in the name of a client: nobody can make another key with the same 128 bits
 _CLIENT = re.compile(f"client-([0-9a-f]{{{FINGERPRINT_DIGITS}}})@")
 _COMMAND = re.compile(r"barrel-[0-9a-f]{8}(-\d+)?@")

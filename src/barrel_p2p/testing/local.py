@@ -11,6 +11,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
+from barrel_p2p.auth.user_secret import new_secret
 from barrel_p2p.disk.names import require_distinct
 from barrel_p2p.node.node import Node
 from barrel_p2p.process.current import current
@@ -21,7 +22,7 @@ from barrel_p2p.term.types import Atom
 from barrel_p2p.testing.memory import directory_in_memory
 from barrel_p2p.testing.outages import Outages
 
-COOKIE = "a cookie for tests"
+COOKIE = new_secret()  # Other users of the machine can reach the nodes.
 GRACE_S = 0.75  # A broken throwaway cluster gets this time to drain, and as much again to stop.
 
 

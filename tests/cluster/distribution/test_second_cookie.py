@@ -59,11 +59,15 @@ def test_it_comes_from_a_file_or_a_variable_and_is_never_shown(tmp_path: Path, m
     options = Node("a@h", cookie=OLD, second_cookie_file=file).options
     assert options.second_cookie == NEW and NEW not in repr(options)
     monkeypatch.setenv("BARREL_SECOND_COOKIE", NEW)
-    assert Node("a@h", **load()).options.second_cookie == NEW
+    assert Node("a@h", cookie=OLD, **load()).options.second_cookie == NEW
 
 
-@pytest.mark.parametrize("word", ["None", "none"])
-def test_the_none_of_a_template_is_no_cookie(word: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("word", ["None", "none", "null", '"None"'])
+def test_the_none_of_a_template_is_no_cookie(word: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file = tmp_path / "cookie"
+    file.touch(0o600)
+    file.write_text(f"{word}\n")
+    assert Node("a@h", cookie=OLD, second_cookie_file=file).options.second_cookie is None
     assert Node("a@h", second_cookie=word).options.second_cookie is None
     monkeypatch.setenv("BARREL_SECOND_COOKIE", word)
     assert Node("a@h", **load()).options.second_cookie is None

@@ -5,6 +5,7 @@ import pytest
 from barrel_p2p import Node, client
 from barrel_p2p.auth.keys import Identity, TrustStore
 from barrel_p2p.cli.identity import own_host
+from barrel_p2p.options import Options
 from harness.cluster import Cluster
 from harness.internals import kernel_of
 from harness.waiting import until
@@ -40,4 +41,4 @@ def test_the_pin_of_such_a_name_is_read_again(tmp_path) -> None:
 
 
 async def test_a_command_takes_an_ipv6_address_for_such_a_node() -> None:
-    assert await own_host("::1") == "::1"
+    assert await own_host("::1", Options()) == "::1"

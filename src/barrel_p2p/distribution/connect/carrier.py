@@ -27,7 +27,7 @@ from barrel_p2p.distribution.connect.establish import (
 from barrel_p2p.distribution.connect.handshake import Framing, HandshakeConfig
 from barrel_p2p.distribution.connect.handshake_counts import HandshakeCounts
 from barrel_p2p.distribution.flags import DEFAULT, Flags
-from barrel_p2p.errors import BarrelError, NotConnected
+from barrel_p2p.errors import BarrelError, ConfigError, NotConnected
 from barrel_p2p.net.connection import Connection
 from barrel_p2p.net.discovery.dns import HostResolver
 from barrel_p2p.net.discovery.lookup import FURTHER_ADDRESS_S, Found, addresses_of, resolved
@@ -38,7 +38,7 @@ from barrel_p2p.net.tcp import TcpTransport
 from barrel_p2p.net.transport import listen_ip
 from barrel_p2p.options import DEFAULT_COOKIE, Address, Options, Way
 from barrel_p2p.support.cork import Cork
-from barrel_p2p.term.node_name import has_ephemeral_name, host_of
+from barrel_p2p.term.node_name import LOCALHOST, LOOPBACK, has_ephemeral_name, host_of
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.connect")
@@ -233,7 +233,7 @@ class Carrier(ABC):
         options, flags = self._options, DEFAULT | more
         handshake = HandshakeConfig(
             name=self._name,
-            cookie=options.cookie,
+            cookie=options.dialling_cookie,
             second_cookie=options.second_cookie,
             creation=creation,
             flags=flags if options.published else flags & ~Flags.PUBLISHED,
@@ -247,12 +247,26 @@ class Carrier(ABC):
 
     async def _listen_host(self) -> str:
         """Return the IP address to listen on. Warn if strangers could connect."""
+        if self._options.uses_user_secret:
+            return await self._loopback_host()
         host = self._options.listen_host or await self._host_of_name()
-        if self._options.cluster_secret is not None:
+        if self._options.cluster_secret is not None and self._options.trust_mode == "strict":
             return host  # the keys keep strangers out
         for option, cookie in self._options.cookies.items():
             self._warn_of_weak_cookie(option, cookie, host)
         return host
+
+    async def _loopback_host(self) -> str:
+        """Return the address of a node without a secret. Raises ConfigError if it is meant for other machines."""
+        host = host_of(self._name)
+        found = [LOOPBACK] if host.lower() == LOCALHOST else await resolved(host, self._resolve)
+        local = sorted((each for each in found if listen_ip(each).is_loopback), key=lambda each: ":" in each)
+        chosen = self._options.listen_host
+        if chosen and not listen_ip(chosen).is_loopback:
+            raise _needs_secret(self._name, f"its listen_host is {chosen}")
+        if not local:
+            raise _needs_secret(self._name, f"{host} isn't a loopback address, such as {LOOPBACK}")
+        return chosen or local[0]
 
     def _warn_of_weak_cookie(self, option: str, cookie: str, host: str) -> None:
         if cookie == DEFAULT_COOKIE and option == "second_cookie":
@@ -277,11 +291,24 @@ class Carrier(ABC):
     async def _host_of_name(self) -> str:
         """Return the IP address in the node's name. A host name can belong to any address of this host, so take all."""
         host = host_of(self._name)
+        if host.lower() == LOCALHOST:
+            return LOOPBACK
         try:
             return str(ipaddress.ip_address(host))
         except ValueError:
             found = await resolved(host, self._resolve)
             return "::" if found and all(":" in address for address in found) else "0.0.0.0"
+
+
+def _needs_secret(name: Atom, cause: str) -> ConfigError:
+    return ConfigError(
+        f"{name} has no secret, so it works only on this machine, but {cause}. Make one secret for the cluster, copy "
+        "it to each machine, and set it there:\n"
+        "    barrel cookie cluster-secret\n"
+        "    export BARREL_CLUSTER_SECRET_FILE=cluster-secret\n"
+        f'To join nodes that have the public cookie of the Erlang library, set cookie="{DEFAULT_COOKIE}" instead.',
+        "cluster_secret",
+    )
 
 
 def _is_address(value: object) -> bool:

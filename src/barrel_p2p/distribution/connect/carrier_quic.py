@@ -12,6 +12,7 @@ from barrel_p2p.auth.cluster_secret import ClusterSecret
 from barrel_p2p.auth.endorsement import Chain
 from barrel_p2p.auth.exchange import AuthConfig
 from barrel_p2p.auth.keys import KeyStore, NodeKeys, TrustStore
+from barrel_p2p.auth.user_secret import user_secret
 from barrel_p2p.distribution.connect.carrier import Carrier, log
 from barrel_p2p.distribution.connect.establish import HandshakeOwner, MakeChannel
 from barrel_p2p.distribution.connect.establish_quic import QuicAccepting, QuicDialing, QuicSettings
@@ -47,7 +48,8 @@ class QuicCarrier(Carrier):
 
     async def prepare(self) -> int:
         self._store = KeyStore(self._data_dir.keys)
-        secret = self._secret = ClusterSecret.of(self._options.cluster_secret)
+        is_local = self._options.uses_user_secret
+        secret = self._secret = ClusterSecret.of(user_secret() if is_local else self._options.cluster_secret)
         in_memory = self._data_dir.is_temporary
         if secret is None:
             self._own_identity = self._store.load_or_create()
@@ -56,7 +58,9 @@ class QuicCarrier(Carrier):
         else:
             self._own_identity = secret.identity(self._name)
             self._chain = self._store.chain_to(self._own_identity, self._name)
-            self.trust = TrustStore(self._data_dir.keys, "strict", derived=secret, in_memory=in_memory)
+            mode = "strict" if is_local else self._options.trust_mode
+            self.trust = TrustStore(self._data_dir.keys, mode, derived=secret, in_memory=in_memory)
+            self.trust.prefers_derived = is_local
         self.keys = NodeKeys(lambda: self._own_identity, self.trust)
         self._certificate = certificate.load_or_create(self._data_dir.quic)
         return 4 + secrets.randbelow((1 << 32) - 4)
@@ -102,7 +106,8 @@ class QuicCarrier(Carrier):
     def rotate_identity(self) -> None:
         """Take a new key for the connections to come. Raises ConfigError if the disk refuses: the old one stays."""
         if self._secret is not None:
-            raise ConfigError("the key of this node follows from cluster_secret: change the secret", "cluster_secret")
+            text = "the key of this node follows from its cluster_secret, or from that of its user: change the secret"
+            raise ConfigError(text, "cluster_secret")
         own = self._own_identity = self._store.rotate(self._name)
         auth = replace(self._settings.auth, sign=own.sign, public_key=own.public_key, chain=self._store.chain(own))
         self._settings = replace(self._settings, auth=auth)

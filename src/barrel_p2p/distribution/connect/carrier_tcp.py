@@ -66,10 +66,10 @@ class TcpCarrier(Carrier):
     async def prepare(self) -> int:
         """Bind the port and register it. epmd chooses the creation."""
         options = self._options
-        if options.cookie == DEFAULT_COOKIE:
+        if options.dialling_cookie == DEFAULT_COOKIE:
             kept_out = "other holders of certificates" if self._uses_tls else "strangers"
             raise ConfigError(
-                f"over {options.proto_dist} the cookie is all that keeps {kept_out} out, and it is the public default: "
+                f"over {options.proto_dist} the cookie is all that keeps {kept_out} out, and it is missing or public: "
                 "set cookie= or cookie_file= (BARREL_COOKIE, --cookie-file)",
                 "cookie",
             )

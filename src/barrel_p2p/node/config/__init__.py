@@ -25,19 +25,20 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal, cast
 
+from barrel_p2p.disk.files import require_private
 from barrel_p2p.disk.text import read_toml
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.node.config import values
 from barrel_p2p.node.config.node_options import NodeOptions
-from barrel_p2p.node.config.settings import Setting, settings_of
-from barrel_p2p.options import HIDDEN, SECRETS_WITH_FILES, Options, shown_value
+from barrel_p2p.node.config.settings import PREFIX, Setting, settings_of
+from barrel_p2p.options import DEFAULT_COOKIE, HIDDEN, SECRETS_WITH_FILES, Options, shown_value
 from barrel_p2p.options import SECRETS as SECRETS
 from barrel_p2p.support.private_frames import private_frames
 
 log = logging.getLogger("barrel_p2p.node")
 
-PREFIX: Final = "BARREL_"
 CONFIG: Final = "BARREL_CONFIG"
+_PASSWORD_IN_URL: Final = re.compile(r"(?i)://[^/:@]*:[^/]+@|[?&]\w*password=")
 # Kubernetes sets these for a service called "barrel". They are not meant for us.
 _KUBERNETES = re.compile(r"BARREL(_\w+)?_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_\w+)?)")
 
@@ -83,7 +84,8 @@ def load(file: str | Path | None = None, environ: Mapping[str, str] | None = Non
         environ: Default: the environment of this OS process.
 
     Raises:
-        ConfigError: A key is unknown, or a value is not allowed. The message names its place.
+        ConfigError: A key is unknown, or a value is not allowed. The message names its place. Or the file has a
+            secret, and other users can read it.
     """
     found = gather(file=file, environ=os.environ if environ is None else environ)
     check_options(found)
@@ -186,7 +188,16 @@ def _from_file(path: Path) -> dict[str, Given]:
             raise ConfigError(f"{path}: {name} is there twice, once as {key}: remove one of them", name)
         source = f"{path}: {key}"
         found[name] = Given(_TABLE[name].read(value, f"{source}:"), source)
+        if secret := _secret_in(name, found[name].value):
+            require_private(path, secret)
     return found
+
+
+def _secret_in(name: str, value: Any) -> str | None:
+    """Name what other users must not read in the value of an option."""
+    if name == "entity_store":
+        return "database password" if _PASSWORD_IN_URL.search(value or "") else None
+    return name if name in SECRETS and value not in (None, DEFAULT_COOKIE) else None
 
 
 def _from_environment(environ: Mapping[str, str]) -> dict[str, Given]:

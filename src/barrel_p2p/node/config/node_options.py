@@ -27,7 +27,8 @@ class NodeOptions(TypedDict, total=False):
     """Name that the certificate of each dialled node must have. OTP's ``server_name_indication``. None: the address in
     the name of that node."""
     listen_host: str | None
-    """IP address to bind. None: the IP address in the node's name, else 0.0.0.0, or :: for an IPv6-only DNS name."""
+    """IP address to bind. None: the IP address in the node's name, or 127.0.0.1 for ``localhost``. For another DNS
+    name it is 0.0.0.0, or :: if that name has only IPv6 addresses."""
     listen_port: int
     """Port to bind: a UDP port over QUIC, else a TCP port. 0 takes a free port, as in OTP."""
     epmd_port: int | None
@@ -63,9 +64,9 @@ class NodeOptions(TypedDict, total=False):
     lease_ms: int
     """How long this node counts as alive after others last heard of it. Then they hide its services. The node renews
     its lease five times in this period. The default lets its event loop be blocked for seconds."""
-    cookie: str
-    """Shared secret of the cluster. The default is public, and is refused over ``inet_tcp``. ``barrel cookie`` makes a
-    good one."""
+    cookie: str | None
+    """Shared secret of a cluster with Erlang nodes. ``inet_tcp`` and ``inet_tls`` need it. ``barrel_p2p`` is the public
+    default of the Erlang library."""
     cookie_file: str | Path | None
     """File to read the cookie from, such as Erlang's ``~/.erlang.cookie``. Only its owner may have access to it."""
     second_cookie: str | None
@@ -73,17 +74,17 @@ class NodeOptions(TypedDict, total=False):
     second_cookie_file: str | Path | None
     """File to read ``second_cookie`` from. Only its owner may have access to it."""
     cluster_secret: str | None
-    """Secret from which each node derives the keys of all members, so nobody needs pins. It needs QUIC and at least 32
+    """Shared secret of the cluster, from which each node derives the keys of all members. It needs QUIC and at least 32
     characters, and implies ``strict``. Given two secrets with a space between them, a node uses the first and accepts
-    both."""
+    both. Without it and without a cookie, a node admits only its user's programs on its machine."""
     cluster_secret_file: str | Path | None
     """File to read ``cluster_secret`` from. Only its owner may have access to it."""
     trust_mode: Literal["tofu", "strict"]
-    """``tofu`` (trust on first use) pins the first key that a node presents. ``strict`` accepts only keys that were
-    pinned before."""
+    """``tofu`` (trust on first use) pins the first key that a node presents, and needs a cookie. ``strict`` accepts
+    only keys that were pinned before, or that follow from the ``cluster_secret``."""
     cookie_only_nodes: Sequence[str]
-    """Nodes that may skip the key exchange, as patterns ``name@address``. Each half may be ``*``. Refused with the
-    default cookie."""
+    """Nodes that may skip the key exchange, as patterns ``name@address``. Each half may be ``*``. It needs a cookie of
+    your own."""
     admin_nodes: Sequence[str]
     """Nodes that may inspect and control this node's processes, manage its entities and their saved states, and remove
     its pins. Patterns are ``name@address``, and each half may be ``*``."""

@@ -21,10 +21,11 @@ from barrel_p2p.disk.text import BOM
 from barrel_p2p.errors import ConfigError, InternalError
 from barrel_p2p.node.config import values
 from barrel_p2p.node.config.values import NONE
-from barrel_p2p.options import COOKIES, SECRETS, SECRETS_WITH_FILES, Options, shown_value
+from barrel_p2p.options import COOKIES, DEFAULT_COOKIE, SECRETS, SECRETS_WITH_FILES, Options, shown_value
 
 log = logging.getLogger("barrel_p2p.node")
 
+PREFIX: Final = "BARREL_"
 _SYNTAX: Final = {
     "the name of a setting": r"(?i)^(export )?\w*(cookie|cluster_secret) *(=|: )",
     "a comment": r"\s#",
@@ -95,12 +96,39 @@ class Setting:
 
 def options_of(arguments: Mapping[str, Any]) -> Options:
     """Read and check the keyword arguments of ``Node``. Raises ConfigError."""
-    options = Options.of(read_arguments(arguments))
+    options = checked_options(arguments)
     for name in SECRETS_WITH_FILES:
         secret = getattr(options, name) or ""
         if part := _stray_part(name, secret) or _syntax_around(secret):
             log.warning("the %s is used with %s around it: nodes that lack this part can't connect", name, part)
     return options
+
+
+def checked_options(arguments: Mapping[str, Any]) -> Options:
+    """As ``options_of``, without its warnings. A program that gives no secret gets those of the variables."""
+    inherited = _secrets_of_environment(arguments)
+    try:
+        options = Options.of(_read_arguments(arguments) | inherited)
+    except ConfigError as error:
+        for name in inherited.keys() & {error.option, f"{error.option}_file"}:
+            raise ConfigError(f"{PREFIX}{name.upper()}: {error}", error.option) from None
+        raise
+    # ``Options`` doesn't check this, because a program may add its cookie to the result of ``load``.
+    if options.cookie is None and not options.over_tcp:
+        advice = f'remove it, or set the cookie. That of the Erlang library is cookie="{DEFAULT_COOKIE}"'
+        if options.trust_mode == "tofu" and "trust_mode" in arguments:
+            raise ConfigError(f"trust_mode 'tofu' needs a cookie: {advice}", "trust_mode")
+        if options.second_cookie is not None and options.uses_user_secret:
+            raise ConfigError(f"second_cookie needs a cookie: {advice}", "second_cookie")
+    return options
+
+
+def _secrets_of_environment(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    settings = [each for each in settings_of(Options) if each.name.removesuffix("_file") in SECRETS_WITH_FILES]
+    if any(arguments.get(setting.name) is not None for setting in settings):
+        return {}
+    variables = {PREFIX + setting.name.upper(): setting for setting in settings}
+    return {each.name: each.read(os.environ[key], f"{key}:") for key, each in variables.items() if key in os.environ}
 
 
 def _syntax_around(secret: str) -> str | None:
@@ -110,7 +138,7 @@ def _syntax_around(secret: str) -> str | None:
     return next((part for part, pattern in _SYNTAX.items() if re.search(pattern, secret)), None)
 
 
-def read_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
+def _read_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
     """Turn texts among the keyword arguments of ``Node`` into values. Raises ConfigError."""
     table = {setting.name: setting for setting in settings_of(Options)}
     return {name: _argument(table[name], value) if name in table else value for name, value in arguments.items()}
@@ -122,8 +150,6 @@ def _argument(setting: Setting, value: Any) -> Any:
         return value
     if setting.kind.is_flag and not (isinstance(value, str) and value):
         return bool(value)
-    if setting.name == "second_cookie" and _means_none(setting.name, value):
-        return None
     if value == NONE and (setting.name in SECRETS or os.path.isdir(NONE)):
         return value
     read = setting.read(value, setting.name)
@@ -197,9 +223,7 @@ def _kind(hint: Any, name: str) -> Kind | None:
 
 
 def _means_none(name: str, value: Any) -> bool:
-    """A template writes ``None`` for a missing value. That word must not switch off a secret, nor let a peer in."""
-    if name == "second_cookie":
-        return value is None or (isinstance(value, str) and values.bare(value).lower() == NONE)
+    """A template writes ``None`` for a missing value. That word must not switch off a secret."""
     return bool(value == NONE) if name in SECRETS else values.is_none(value)
 
 

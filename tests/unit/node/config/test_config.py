@@ -20,6 +20,7 @@ TABLE = {setting.name: setting for setting in SETTINGS}
 
 def toml(tmp_path: Path, text: str) -> Path:
     path = tmp_path / "node.toml"
+    path.touch(0o600)
     path.write_text(text)
     return path
 

@@ -55,7 +55,8 @@ def test_a_node_warns_of_the_default_cookie(tmp_path: Path, caplog: pytest.LogCa
         async with Node("alice@127.0.0.1", data_dir=tmp_path / "alice", discovery_dir=None, **options):
             return "\n".join(warnings_in(caplog))
 
-    assert "has the default cookie, which is public" in asyncio.run(warnings())
+    assert "has the default cookie, which is public" in asyncio.run(warnings(cookie="barrel_p2p"))
+    assert asyncio.run(warnings()) == ""
     assert asyncio.run(warnings(cookie="my own")) == ""
 
 

@@ -305,10 +305,33 @@ def test_no_repr_shows_a_secret() -> None:
     assert SECRET not in shown and "hunter2" not in shown
 
 
-def test_a_file_with_a_database_password_is_for_its_owner_alone(capsys: pytest.CaptureFixture[str]) -> None:
-    private("node.toml", f'entity_store = "{URL}"'.encode()).chmod(0o644)
-    given(start.parser("start").read(["--config", "node.toml"]))
-    assert "contains the entity_store, and other users can read it" in capsys.readouterr().err
+@pytest.mark.parametrize(
+    ("line", "is_secret"),
+    [
+        ('cookie = "sesame"', True),
+        ('second_cookie = "sesame"', True),
+        (f'cluster_secret = "{"sesame" * 6}"', True),
+        ('entity_store = "postgresql://shop:sesame@db/shop"', True),
+        ('entity_store = "postgresql://:sesame@db/shop"', True),
+        ('entity_store = "postgresql://db/shop?user=shop&password=sesame"', True),
+        ('entity_store = "postgresql://db/shop?sslpassword=sesame"', True),
+        ('entity_store = "postgresql://shop@db:5432/shop?passfile=pgpass"', False),
+        ('entity_store = "postgresql://[::1]:5432/shop?user=shop@azure"', False),
+        ('cookie = "barrel_p2p"', False),
+        ('cluster_secret = "none"', False),
+        ('cluster_secret_file = "cluster-secret"', False),
+    ],
+)
+def test_a_configuration_file_with_a_secret_must_be_private(line: str, is_secret: bool) -> None:
+    file = private("node.toml", line.encode())
+    assert gather(file=file)
+    file.chmod(0o644)
+    if is_secret:
+        with pytest.raises(ConfigError, match="run chmod 600") as caught:
+            gather(file=file)
+        assert "sesame" not in str(caught.value)
+    else:
+        assert gather(file=file)
 
 
 def test_only_the_public_key_can_be_pinned(capsys: pytest.CaptureFixture[str]) -> None:
