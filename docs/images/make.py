@@ -12,6 +12,7 @@ import logging
 import math
 import os
 import random
+import secrets
 import shutil
 import sys
 import tempfile
@@ -38,6 +39,7 @@ from barrel_p2p import (
 )
 from barrel_p2p.metrics import prometheus_text
 
+SECRET = secrets.token_hex()
 NAMES = ("seed", "alice", "bob", "carol", "dave", "erin", "frank", "grace")
 THUMBNAILS = via("pool", "thumbnails")
 HERE = Path(__file__).parent
@@ -150,11 +152,11 @@ def customer() -> str:
 
 async def photograph(node: Node) -> None:
     """Take pictures of the dashboard, on a wide screen and on a phone."""
-    server = uvicorn.Server(uvicorn.Config(web.app(node), port=0, log_level="warning"))
+    server = uvicorn.Server(uvicorn.Config(web.app(node, token=SECRET), port=0, log_level="warning"))
     serving = asyncio.create_task(server.serve())
     while not server.started:  # noqa: ASYNC110
         await asyncio.sleep(0.1)
-    url = f"http://127.0.0.1:{server.servers[0].sockets[0].getsockname()[1]}/"
+    url = f"http://127.0.0.1:{server.servers[0].sockets[0].getsockname()[1]}/{SECRET}/"
     async with async_playwright() as driver:
         browser = await driver.chromium.launch(executable_path=shutil.which("chromium"))
         for name, target, scheme, width, height in (
@@ -174,7 +176,7 @@ async def photograph(node: Node) -> None:
 
 
 async def barrel(home: str, *words: str) -> None:
-    environment = {**os.environ, "BARREL_COOKIE": "secret", "COLUMNS": "90", "XDG_DATA_HOME": home}
+    environment = {**os.environ, "BARREL_CLUSTER_SECRET": SECRET, "COLUMNS": "90", "XDG_DATA_HOME": home}
     command = await asyncio.create_subprocess_exec(sys.executable, "-m", "barrel_p2p.cli", *words, env=environment)
     assert await command.wait() == 0, words
 
@@ -185,7 +187,7 @@ async def main() -> None:
         nodes = [
             Node(
                 f"{name}@127.0.0.1",
-                cookie="secret",
+                cluster_secret=SECRET,
                 data_dir=Path(directory) / name,
                 discovery_dir=found,
                 active_size=3,

@@ -16,7 +16,7 @@ settings.configure(
     CHANNEL_LAYERS={
         "default": {
             "BACKEND": "barrel_p2p.contrib.channels.ChannelLayer",
-            "CONFIG": {"name": "web-{slot}@127.0.0.1", "slots": 8, "cookie_file": "cookie"},
+            "CONFIG": {"name": "web-{slot}@127.0.0.1", "slots": 8},
         }
     },
 )

@@ -4,6 +4,7 @@ import asyncio
 import hashlib
 import logging
 import os
+import secrets
 import tempfile
 import time
 from collections import Counter
@@ -12,7 +13,7 @@ from barrel_p2p import AuthError, Entity, GenServer, Node, Stream, call, method,
 from barrel_p2p.testing import LocalCluster
 
 NAMES = ("ann", "bob", "cat", "dan", "eve", "fay", "gus", "hal", "ida", "joe", "kim", "lou")
-COOKIE = "demo"
+COOKIE = secrets.token_hex()
 
 
 class Greeter(GenServer):

@@ -11,14 +11,11 @@ services:
       BARREL_CONTACT_NODES: dns:shop@shop
       BARREL_AUTO_INIT: "false"
       BARREL_ADMIN_NODES: ops@127.0.0.1
-      BARREL_COOKIE_FILE: /run/secrets/cookie
       BARREL_CLUSTER_SECRET_FILE: /run/secrets/cluster-secret
-    secrets: [cookie, cluster-secret]
+    secrets: [cluster-secret]
     restart: unless-stopped
     stop_grace_period: 120s
 
 secrets:
-  cookie:
-    file: secrets/cookie
   cluster-secret:
     file: secrets/cluster-secret

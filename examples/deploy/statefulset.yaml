@@ -57,7 +57,6 @@ spec:
             - {name: BARREL_CONTACT_NODES, value: "srv:shop@_barrel-p2p._udp.shop"}
             - {name: BARREL_AUTO_INIT, value: "false"}
             - {name: BARREL_ADMIN_NODES, value: ops@127.0.0.1}
-            - {name: BARREL_COOKIE_FILE, value: /run/secrets/shop/cookie}
             - {name: BARREL_CLUSTER_SECRET_FILE, value: /run/secrets/shop/cluster-secret}
           ports:
             - {name: barrel-p2p, containerPort: 4433, protocol: UDP}

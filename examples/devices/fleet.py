@@ -22,7 +22,7 @@ async def beat(number: int) -> None:
 
 
 async def main() -> None:
-    async with barrel_p2p.client(cookie="my secret", contact_nodes=HOSTS):
+    async with barrel_p2p.client(contact_nodes=HOSTS):
         await asyncio.gather(*map(beat, range(DEVICES)))
 
 

@@ -9,7 +9,7 @@ from django.views.decorators.http import require_POST
 
 import barrel_p2p
 
-cluster = barrel_p2p.sync.client(cookie="my secret", contact_nodes=["carts@127.0.0.1"])
+cluster = barrel_p2p.sync.client(contact_nodes=["carts@127.0.0.1"])
 
 
 @require_POST

@@ -27,8 +27,8 @@ def configure(with_elixir: bool) -> None:
     os.environ["MODEL_DIR"] = str(model_folder())
     os.environ["PYTHONPATH"] = str(HERE)
     os.environ["BARREL_CONTACT_NODES"] = "front@127.0.0.1"
-    os.environ.setdefault("BARREL_COOKIE", secrets.token_hex())
-    if with_elixir:  # Stock Elixir doesn't speak QUIC.
+    if with_elixir:  # Stock Elixir needs a cookie, and doesn't speak QUIC.
+        os.environ.setdefault("BARREL_COOKIE", secrets.token_hex())
         os.environ["BARREL_PROTO_DIST"] = "inet_tcp"
         os.environ["BARREL_START_EPMD"] = "true"
 

@@ -29,7 +29,7 @@ async def outcome(number: int) -> str | None:
 
 
 async def main() -> None:
-    async with barrel_p2p.client(cookie="my secret", contact_nodes=HOSTS):
+    async with barrel_p2p.client(contact_nodes=HOSTS):
         if "count" not in sys.argv:
             for key, amount in {"tea": 200, "ann": 100, "ben": 900, "cem": 900, "dee": 900}.items():
                 await Balance.ref(key, timeout=120, request_id="opening").add(amount)

@@ -34,7 +34,7 @@ async def job(start):
 
 
 async def main():
-    async with barrel_p2p.client(cookie="my secret", contact_nodes=CONTACTS):
+    async with barrel_p2p.client(contact_nodes=CONTACTS):
         jobs = [job(start) for start in range(0, 500_000, 5_000)]
         primes = 0
         for done, result in enumerate(asyncio.as_completed(jobs), 1):

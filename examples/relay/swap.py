@@ -29,7 +29,7 @@ async def echo(stream: Stream) -> None:
 
 async def main() -> None:
     with tempfile.TemporaryDirectory() as directory:
-        setup = {"cookie": "relayed", "discovery_dir": None}
+        setup = {"discovery_dir": None}
         async with Node(BOB, data_dir=f"{directory}/bob", **setup) as bob:
             bob.streams.register_acceptor("echo", echo)
             spawn(answering)

@@ -29,7 +29,7 @@ async def watch(node: Node, peer: str, every: float = 1.0, patience: float = 2.0
 
 async def main() -> None:
     with tempfile.TemporaryDirectory() as directory:
-        setup = {"cookie": "watched", "discovery_dir": None}
+        setup = {"discovery_dir": None}
         async with Node(BOB, data_dir=f"{directory}/bob", **setup) as bob:
             relays = [Relay(bob.listen_address), Relay(bob.listen_address)]
             doors = [await relay.open() for relay in relays]

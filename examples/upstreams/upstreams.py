@@ -1,7 +1,6 @@
 """Keeps the upstreams of a load balancer equal to the registry: ``barrel start NAME --app upstreams:agent``."""
 
 import asyncio
-import os
 import sys
 from pathlib import Path
 
@@ -52,7 +51,7 @@ def write_config(services):
 
 
 async def set_weight(name, weight):
-    async with client(cookie=os.environ["BARREL_COOKIE"], contact_nodes=[name]) as node:
+    async with client(contact_nodes=[name]) as node:
         [service] = [service for service in node.registry.lookup("web") if service.node == name]
         await Web.at(service.pid).set_weight(weight)
 

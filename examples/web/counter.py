@@ -23,4 +23,4 @@ async def main(node):
 
 
 if __name__ == "__main__":
-    barrel_p2p.run(main, "counter@127.0.0.1", cookie="my secret")
+    barrel_p2p.run(main, "counter@127.0.0.1")

@@ -8,7 +8,7 @@ from barrel_p2p import CallError, call
 
 VISITS = ("visits", "counter@127.0.0.1")  # the name of the server, and its node
 
-node = barrel_p2p.client(cookie="my secret")
+node = barrel_p2p.client()
 app = FastAPI(lifespan=node.lifespan())
 
 

@@ -77,9 +77,8 @@ class Containers:
         self._service, self._workload, *_ = yaml.safe_load_all((EXAMPLE / self.manifest).read_text())
         self._container = self._workload["spec"]["template"]["spec"]["containers"][0]
         self.running: dict[int, subprocess.Popen[str]] = {}
-        for secret in ("cookie", "cluster-secret"):
-            (directory / secret).write_text(secrets.token_hex())
-            (directory / secret).chmod(0o400)
+        (directory / "cluster-secret").write_text(secrets.token_hex())
+        (directory / "cluster-secret").chmod(0o400)
 
     def environ(self, number: int) -> dict[str, str]:
         given = {entry["name"]: entry["value"] for entry in self._container["env"] if "value" in entry}

@@ -32,7 +32,7 @@ class Service:
         self.port = reserve_port()
 
     def start(self, name, *words, **environ):
-        environ = os.environ | environ | {"BARREL_COOKIE": "secret", "PYTHONPATH": str(EXAMPLE)}
+        environ = os.environ | environ | {"PYTHONPATH": str(EXAMPLE)}
         log = self.directory / f"{name}.log"
         program = Command(name, [sys.executable, *words], log=log, patience=200, cwd=self.directory, env=environ)
         self.stack.enter_context(program)

@@ -33,7 +33,7 @@ Start = Callable[..., subprocess.Popen[str]]
 @pytest.fixture
 def start(tmp_path: Path) -> Iterator[Start]:
     """Starts a program in ``tmp_path``. All programs end with the test."""
-    environ = os.environ | {"BARREL_COOKIE": "my secret", "TMPDIR": str(tmp_path)}
+    environ = os.environ | {"TMPDIR": str(tmp_path)}
     with ExitStack() as stack:
 
         def start(*words: str) -> subprocess.Popen[str]:

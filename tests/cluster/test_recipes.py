@@ -71,10 +71,10 @@ async def cart_class() -> Any:
 
 
 @pytest.fixture(autouse=True)
-def directory_with_a_cookie(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def directory_with_a_secret(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    Path("cookie").touch(0o600)
-    Path("cookie").write_text("the cookie of the manual")
+    Path("cluster-secret").touch(0o600)
+    Path("cluster-secret").write_text("the-secret-of-all-examples-in-the-manual")
 
 
 def test_every_block_has_a_test() -> None:
@@ -187,7 +187,7 @@ async def test_classes_change() -> None:
 async def test_a_counter_answers_a_client_and_many_requests() -> None:
     bob = await run(block("reference/programs.md", "# bob.py"))
     script = await run(block("reference/programs.md", "def total"))
-    async with barrel_p2p.Node("bob@127.0.0.1", cookie="my secret") as node:
+    async with barrel_p2p.Node("bob@127.0.0.1") as node:
         spawn(bob["main"], node)
         await until(lambda: whereis("counter"))
         asked = await run(block("reference/gen_server.md", "multi_call"), node=node)
@@ -221,9 +221,9 @@ async def test_exported_carts_answer_remote_calls() -> None:
 
 
 def test_options_come_from_a_file() -> None:
-    Path("node.toml").write_text('cookie_file = "cookie"\ndata_dir = "alice"')
+    Path("node.toml").write_text('cluster_secret_file = "cluster-secret"\ndata_dir = "alice"')
     asyncio.run(run(block("reference/configuration.md", "node.toml")))
-    assert Path("alice/keys/node.key").exists()
+    assert Path("alice/keys").exists()
 
 
 #: These blocks change their interpreter or need a main module. Each is followed by lines that check it.
@@ -240,9 +240,11 @@ assert b"Elixir.Shop.Order" in (data := encode(Order("tea", 2))) and decode(data
 async def main(node):
     assert await Thumbnails.at(await Thumbnails.start(), timeout=None).make("cat.png") == ("cat.png", 200)
 if __name__ == "__main__":
-    run(main, "one@127.0.0.1", cookie_file="cookie")
+    run(main, "one@127.0.0.1")
 """,
     "observing": f"""
+import os
+os.environ["DASHBOARD_TOKEN"] = "the-token-of-the-dashboard"
 {block("how-to/dashboard.md", "app.mount")}
 {block("how-to/observe.md", "instrument(node)")}
 async def main():
@@ -299,7 +301,7 @@ def test_a_websocket_gets_the_messages_of_a_topic() -> None:
     from fastapi import FastAPI, WebSocket
     from fastapi.testclient import TestClient
 
-    node = barrel_p2p.Node("web@127.0.0.1", cookie="secret")
+    node = barrel_p2p.Node("web@127.0.0.1")
     app = FastAPI(lifespan=node.lifespan())
     asyncio.run(run(block("how-to/web.md", "def forward"), app=app, node=node, WebSocket=WebSocket, asyncio=asyncio))
     with TestClient(app) as browser, browser.websocket_connect("/prices") as socket:

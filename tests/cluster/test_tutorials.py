@@ -117,8 +117,6 @@ def test_the_web_service_keeps_its_cart_when_its_node_is_killed(tmp_path: Path) 
     (program,) = blocks("web-service.md", "python")
     (tmp_path / "shop.py").write_text(program + VOTERS)
     session = "".join(blocks("web-service.md", "console"))
-    (cookie,) = re.findall(r"^\$ barrel (.*)", session, re.MULTILINE)
-    subprocess.run([*BARREL, *cookie.split()], cwd=tmp_path, check=True)
 
     with ExitStack() as stack:
         servers: dict[str, subprocess.Popen[str]] = {}

@@ -69,9 +69,8 @@ class Machine:
 def test_the_archive_takes_uploads_obeys_its_flag_and_outlasts_an_outage(tmp_path: Path) -> None:
     with Switch(2) as switch, ExitStack() as stack:
         first, second = (Machine(host, tmp_path / host.address) for host in switch.hosts)
-        for secret in ("cookie", "cluster-secret"):
-            first.run(command(f"barrel cookie {secret}"))
-            shutil.copy(first.directory / secret, second.directory)
+        first.run(command("barrel cookie"))
+        shutil.copy(first.directory / "cluster-secret", second.directory)
 
         def start(machine: Machine, line: str) -> subprocess.Popen[str]:
             machine.run(command("mkdir"))

@@ -26,6 +26,7 @@ from harness import needs
 from harness.os_process import wait_until_frozen
 from harness.paths import ROOT
 from harness.waiting import block_until
+from harness.web.asgi import TOKEN
 
 NODES = ("one", "two", "three")
 
@@ -38,7 +39,7 @@ class Programs:
         self.running: dict[str, subprocess.Popen[bytes]] = {}
 
     def start(self, name: str, example: str, *words: str, **environ: str) -> None:
-        environ = {"BARREL_COOKIE": "secret", "BARREL_CONTACT_NODES": "one@127.0.0.1,two@127.0.0.1"} | environ
+        environ = {"BARREL_CONTACT_NODES": "one@127.0.0.1,two@127.0.0.1"} | environ
         environ |= {"PYTHONPATH": str(ROOT / "examples" / example), "TMPDIR": str(self.directory)}
         with (self.directory / f"{name}.log").open("w") as log:
             self.running[name] = subprocess.Popen(
@@ -64,7 +65,7 @@ class Programs:
 
         async def ask() -> str:
             found = self.directory / "data" / "discovery"
-            async with client(cookie="secret", contact_nodes=["one@127.0.0.1"], discovery_dir=found) as node:
+            async with client(contact_nodes=["one@127.0.0.1"], discovery_dir=found) as node:
                 while len({node.entities.owner(kind, number) for number in range(100)}) < 3:  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
                 return str(node.entities.owner(kind, key)).partition("@")[0]
@@ -186,8 +187,6 @@ def test_two_browsers_talk_through_channels_while_a_third_worker_is_killed(progr
     chromium = needs.program("chromium")
     from playwright.sync_api import expect, sync_playwright
 
-    (programs.directory / "cookie").touch(0o600)
-    (programs.directory / "cookie").write_text("secret")
     for name in NODES:  # each with a port of its own, so that the test chooses the worker of a browser
         programs.start(name, "channels", "uvicorn", "chat:application", "--port", "0")
 
@@ -249,7 +248,7 @@ def test_a_fleet_scales_and_restarts_without_a_failed_request_and_shows_its_sick
         while not done.is_set():
             answers.append(fetch(f"{gateway}/price/tea"))
 
-    programs.start("gateway", "fleet", "uvicorn", "gateway:app", "--port", "0", **contact)
+    programs.start("gateway", "fleet", "uvicorn", "gateway:app", "--port", "0", DASHBOARD_TOKEN=TOKEN, **contact)
     gateway = programs.url("gateway")
     assert fetch(f"{gateway}/sale?on=true", "PUT")[0] == 200
     start("one")
@@ -281,7 +280,7 @@ def test_a_fleet_scales_and_restarts_without_a_failed_request_and_shows_its_sick
             executable_path=chromium, args=["--disable-background-networking", "--disable-gpu"]
         )
         page = browser.new_page()
-        page.goto(f"{gateway}/cluster/", timeout=60_000)
+        page.goto(f"{gateway}/cluster/{TOKEN}/", timeout=60_000)
         expect(page.locator("#services tbody tr")).to_contain_text(["2 instances", "one", "two"], timeout=60_000)
         expect(page.locator("#problems")).to_contain_text("ZeroDivisionError", timeout=60_000)
         programs.kill("one")
