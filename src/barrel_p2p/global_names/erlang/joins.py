@@ -1,23 +1,39 @@
 """How this node becomes known to the ``global`` of Erlang nodes, and exchanges names with them.
 
-OTP's sessions only begin when a channel opens. So every member would take part, and Erlang's changes would wait for all
-of them. This node *joins* by itself instead, once its program has used a name::
+OTP's ``global`` keeps all names on each node, and a change locks every node that it *knows*. Two nodes get to know each
+other in a session, which begins when their connection opens. If Python members answered those sessions, each change on
+Erlang would wait for all of them. So this node ignores them, and *joins* the Erlang nodes by itself, once its program
+has used a name. Each connected Erlang node, a key of ``core.erlang``, is in one of these states::
 
-    info                              ->  whether the node runs ``global``, and the Erlang nodes that it knows
-      [these are dialled; all Erlang nodes are locked from here]
-    ets:tab2list(global_names)        ->  its names
-    new_nodes [this node], in_sync    ->  it knows this node from now on
-      [clashes are resolved]
-    register | unregister             ->  our names, and the verdicts
+    UNUSED       The program has used no name yet. Nothing is sent.
+    DUE          The node must be joined, and the present attempt, if any, doesn't cover it.
+    ATTEMPTED    The present attempt covers it.
+    SETTLED      It is joined, or it can't be: it runs no ``global``, shares no names, or is ``unsupported``.
 
-An Erlang node that forgets this one (``remove_connection``) is joined again. The channel stays, because the overlay
-needs it. For the same reason this node reports no lost connections.
+``core.unjoined`` has the nodes that are DUE or ATTEMPTED, and ``_attempted`` has the latter. One task makes attempts
+until all are SETTLED. An attempt covers all nodes that are due at its beginning::
+
+    1. ask     ``info``: does the node run ``global``, and which Erlang nodes does it know?
+               If one of those isn't connected, dial it and begin again, because the lock must cover all.
+    2. lock    all Erlang nodes, so that no name changes meanwhile
+    3. read    ``ets:tab2list(global_names)``: the node's names
+    4. greet   ``new_nodes`` and ``in_sync``: the node knows this one from now on, and sends it each change
+    5. merge   take its names, resolve clashes, and ``register`` our names there
+
+A node that doesn't answer in time, or a lock that is refused, leaves work for another attempt after a random pause.
+Any node becomes DUE again when it has forgotten this one (``remove_connection``), or has met further Erlang nodes. Its
+connection stays, because the overlay needs it. For the same reason this node reports no lost connections.
+
+Invariant: ``_attempted`` is a part of ``core.unjoined``, which is a part of ``core.erlang``.
+Invariant: the task runs while a node isn't SETTLED, and the program's operations wait exactly as long as it runs.
+Invariant: an attempt settles only nodes that are still ATTEMPTED. So a node that became DUE meanwhile is joined again.
+Invariant: names are read and written only under the lock.
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from functools import partial
 from operator import eq
 from typing import Any, Final
@@ -38,7 +54,10 @@ RETRY: Final = Backoff(0.125, 4.0)  # The longest random pause. It grows, becaus
 
 
 class Joins:
-    """``apply(resolution, lock)`` takes in the outcome of a session between two Erlang nodes.
+    """Joins the Erlang nodes.
+
+    Args:
+        apply: Takes in the names that two Erlang nodes have merged in a session, with that session's lock.
 
     Attributes:
         unsupported: The nodes whose ``global`` has an unknown form, each with the text of an error.
@@ -50,16 +69,15 @@ class Joins:
         self._has_used_names = False
         self._task: Task | None = None
         self._operations: dict[Any, None] = {}  # that wait for the task
-        # An entry stays until the attempt ends.
-        self._joining_nodes: dict[Atom, None] = {}  # of this attempt, unless they have gone or must be asked again
+        self._attempted: dict[Atom, None] = {}  # until the node is settled or due, or the next attempt begins
         self.unsupported: dict[Atom, str] = {}  # until the node is down
 
     def ask(self, op: Any) -> None:
-        """Join all Erlang nodes from now on. ``op``, if any, is done when none is left to join."""
+        """The program uses a name. Its operation ``op``, if any, gets ``Done`` when all nodes are settled."""
         if not self._has_used_names:
             self._has_used_names = True
             for node in self._core.erlang:
-                self._join(node)
+                self._make_due(node)
         if op is not None:
             self._operations[op] = None
         if self._task is None:
@@ -70,14 +88,15 @@ class Joins:
 
     def node_up(self, node: Atom) -> None:
         self._core.erlang[node] = None
-        self._join(node)
+        self._make_due(node)
 
     def node_down(self, node: Atom) -> None:
         self._core.erlang.pop(node, None)
         self.unsupported.pop(node, None)
-        self._end_join(node)
+        self._settle(node)
 
     def dialled(self, node: Atom) -> None:
+        """A ``Connect`` has ended, with or without a connection."""
         if self._task is not None:
             self._core.deliver(self._task, node)
 
@@ -87,24 +106,24 @@ class Joins:
         match message:
             case ("remove_connection", _):
                 core.cast(node, (Atom("in_sync"), core.me, True))  # Else its ``global:sync()`` would wait.
-                self._join(node)
+                self._make_due(node)
             case ("new_nodes", _, ops, external, known, extra):
                 resolution = wire.resolution(ops, known, external)
                 if resolution is not None:
                     self._apply(resolution, wire.session_lock(extra))
-                    self._join(node)  # The next change must reach its new peers too.
+                    self._make_due(node)  # The next change must reach its new peers too.
 
-    def _join(self, node: Atom) -> None:
+    def _make_due(self, node: Atom) -> None:
         if not self._has_used_names:
             return
         self._core.unjoined[node] = None
-        self._joining_nodes.pop(node, None)
+        self._attempted.pop(node, None)
         if self._task is None:
             self._task = self._core.start(self._run())
 
-    def _end_join(self, node: Atom) -> None:
+    def _settle(self, node: Atom) -> None:
         self._core.unjoined.pop(node, None)
-        self._joining_nodes.pop(node, None)
+        self._attempted.pop(node, None)
 
     def _finish_operations(self) -> None:
         for op in self._operations:
@@ -115,16 +134,17 @@ class Joins:
 
     async def _run(self) -> None:
         core = self._core
-        dialled: set[Atom] = set()
+        dialled: set[Atom] = set()  # Each is dialled once, so that a node out of reach holds nothing up.
         pause = 0.0
         while core.unjoined:
-            self._joining_nodes = dict(core.unjoined)
-            missing = sorted(await self._ask_for_peers() - dialled)[: wire.MAX_KNOWN - len(dialled)]
-            if missing:
-                dialled.update(missing)
-                await self._dial(missing)
+            self._attempted = dict(core.unjoined)
+            unconnected = await self._ask_for_peers()
+            to_dial = sorted(unconnected - dialled)[: wire.MAX_KNOWN - len(dialled)]
+            if to_dial:
+                dialled.update(to_dial)
+                await self._dial(to_dial)
                 continue
-            if self._joining_nodes:
+            if self._attempted:
                 await self._exchange_names()
             if core.unjoined:
                 pause = RETRY.after(pause)
@@ -133,21 +153,21 @@ class Joins:
         self._finish_operations()
 
     async def _ask_for_peers(self) -> set[Atom]:
-        """Return the Erlang nodes that still need a channel. Their leases would bring it only after seconds."""
+        """Step 1. Return the Erlang nodes that still need a channel. Their leases would bring it only after seconds."""
         core = self._core
         peers: set[Atom] = set()
-        replies = await core.call(list(self._joining_nodes), INFO)
-        for node in list(self._joining_nodes):
+        replies = await core.call(list(self._attempted), INFO)
+        for node in list(self._attempted):
             state = server_state(replies.get(node))
             if node not in replies:  # It has no name server.
-                self._end_join(node)
-            elif replies[node] is TIMEOUT:
-                del self._joining_nodes[node]
+                self._settle(node)
+            elif replies[node] is TIMEOUT:  # It stays due.
+                del self._attempted[node]
             elif state is None:
                 self._give_up(node, "the state of global_name_server")
             elif not state.connect_all:
                 core.log(logging.WARNING, f"global: {node} shares no names, because it has -connect_all false")
-                self._end_join(node)
+                self._settle(node)
             else:
                 peers.update(state.erlang_nodes)
         return {node for node in peers if node not in core.erlang and core.is_foreign(node)}
@@ -159,31 +179,38 @@ class Joins:
             await Receive(partial(eq, node))
 
     async def _exchange_names(self) -> None:
+        """Steps 2 to 5."""
         core = self._core
-        lock = (wire.GLOBAL, [core.pid])  # The registrar is another requester.
-        nodes = sorted({*self._joining_nodes, *core.joined})
-        held = await core.acquire(lock, nodes[-1:], [core.me, *nodes])
+        lock = (wire.GLOBAL, [core.pid])  # Its requester differs from that of this node's changes, so they exclude it.
+        nodes = sorted({*self._attempted, *core.joined})
+        boss = nodes[-1]  # All who compete for the lock begin there.
+        held = await core.acquire(lock, [boss], [core.me, *nodes])
         if not held:
             return
         tables = await self._read_tables()
         for node in tables:
-            core.connected[node] = False
-            core.learn(node, wire.VERSION)
-            core.cast(node, (Atom("new_nodes"), core.me, [], [], [(core.me, PYTHON_VERSION)], []))
-            core.cast(node, (Atom("in_sync"), core.me, True))
+            self._greet(node)
         await self._take_names(tables)
         for node, rows in tables.items():
             await self._give_names(node, rows)
         core.release(lock, held)
         await keep_connected(core)
-        for node in tables.keys() & self._joining_nodes.keys():
-            self._end_join(node)
+        for node in tables.keys() & self._attempted.keys():
+            self._settle(node)
+
+    def _greet(self, node: Atom) -> None:
+        """Send what would end a session in which no name has changed."""
+        core = self._core
+        core.connected[node] = False  # The value says that it is no Python node.
+        core.learn(node, wire.VERSION)
+        core.cast(node, (Atom("new_nodes"), core.me, [], [], [(core.me, PYTHON_VERSION)], []))
+        core.cast(node, (Atom("in_sync"), core.me, True))
 
     async def _read_tables(self) -> dict[Atom, list[Row]]:
         tables = {}
-        replies = await self._core.apply(list(self._joining_nodes), "ets", "tab2list", TABLE)
+        replies = await self._core.apply(list(self._attempted), "ets", "tab2list", TABLE)
         for node, reply in replies.items():
-            if node not in self._joining_nodes or reply is TIMEOUT:
+            if node not in self._attempted or reply is TIMEOUT:
                 continue
             rows = table_rows(reply)
             if rows is None:
@@ -196,13 +223,18 @@ class Joins:
         text = f"{what} on {node} has an unknown form. Run OTP 27 to 29 there, or turn erlang_global off"
         self._core.log(logging.ERROR, f"global: {text}")
         self.unsupported[node] = text
-        self._end_join(node)
+        self._settle(node)
 
     # --- names --------------------------------------------------------------------------------------------------------
 
     async def _take_names(self, tables: dict[Atom, list[Row]]) -> None:
+        """The tables are the truth about the processes of their nodes."""
         core = self._core
-        listed = {(term_key(row[0]), row[1]): (node, row) for node, rows in tables.items() for row in rows}
+        listed: dict[tuple[Hashable, Pid], tuple[Atom, Row]] = {}  # each name of a process, with a node that lists it
+        for node, rows in tables.items():
+            for row in rows:
+                name, pid, _ = row
+                listed[term_key(name), pid] = node, row
         for key, entry in list(core.names.entries.items()):
             if entry.pid.node in tables and (key, entry.pid) not in listed:
                 core.names.delete(entry.name)
@@ -210,15 +242,16 @@ class Joins:
             await self._take_name(node, row)
 
     async def _take_name(self, erlang: Atom, row: Row) -> None:
+        """Each node resolves only the clashes of its own processes."""
         core = self._core
         name, pid, method = row
         ours = core.names.find(name)
         if pid.node == core.me and ours is None:  # Erlang has named our process before this node took part.
             core.insert(name, pid, method, core.pid)
-        if not core.is_foreign(pid.node):
+        if not core.is_foreign(pid.node):  # Python members tell each other their names.
             return
         if ours is not None and ours.pid.node == core.me:
-            winner = await self._resolve(ours, pid, method)
+            winner = await self._resolve(ours, pid, method)  # The resolve function may choose neither.
             if winner != ours.pid:
                 core.withdraw(name, ours.pid, None)
             if winner != pid:
@@ -240,6 +273,7 @@ class Joins:
         return verdicts.get(core.me, theirs)
 
     async def _give_names(self, node: Atom, rows: list[Row]) -> None:
+        """Register the names of this node's processes that the node's table lacks."""
         core = self._core
         listed = {term_key(name): pid for name, pid, _ in rows}
         last_call = Answers()
