@@ -286,11 +286,15 @@ async def test_a_handler_that_outlives_its_caller_is_reported_until_it_ends(worl
 
 
 @promise("pools", "casts")
-@pytest.mark.parametrize(("count", "begun", "warnings"), [(2, 2, []), (7, 3, ["(5, of Worker)"])])
+@pytest.mark.parametrize(
+    ("seconds", "begun", "warnings"),
+    [([2] * 20, 20, []), ([2, 2, 2, 900, 2], 4, ["(2, of Worker)"]), ([4] * 100, 20, ["(81, of Worker)"])],
+    ids=["progress", "stuck", "deadline"],
+)
 @story
-async def test_a_graceful_stop_finishes_casts_and_counts_the_rest(world, count, begun, warnings):
+async def test_a_graceful_stop_finishes_casts_and_counts_the_rest(world, seconds, begun, warnings):
     caller, (worker,), log = await fleet(world, 1)
-    await caller.run(lambda: [cast(POOL, 2) for _ in range(count)])
+    await caller.run(lambda: [cast(POOL, each) for each in seconds])
     await worker.stop()
     assert len(log) == begun
     assert re.findall(r"unfinished casts (\(.*?\))", str(world.log)) == warnings

@@ -108,13 +108,13 @@ async def test_three_ways_to_join_before_publishing(site):
 
 
 @promise("pubsub", "joining")
-async def test_a_message_from_before_the_join_reaches_nobody_else(site):
+async def test_a_message_from_before_the_join_leaves_after_it(site):
     subscriber = await site.start(0)
     await subscribed(subscriber)
     publisher = await site.start(1, partial(publish, labels=["before the join"]))
     await together([subscriber, publisher])
     await hears(subscriber, publisher, "after the join")
-    assert subscriber.firsts("message") == ["after the join"]
+    assert subscriber.firsts("message") == ["before the join", "after the join"]
 
 
 @promise("pubsub", "at-most-once")

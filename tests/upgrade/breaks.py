@@ -34,6 +34,12 @@ BREAKS = (
             "simulation/entities/test_entity_reminders.py::test_attributes_of_the_class_are_options_unless_they_are_its_own",
         ),
     ),
+    Break(
+        "a server with a `terminate`",
+        tests=(
+            "simulation/process/test_lifespan.py::test_the_cleanup_comes_last_and_before_the_caller_learns_of_the_end[shutdown",
+        ),
+    ),
     # Nodes and their options
     Break("a node without a secret, whose name"),
     Break("a node, client or command without a secret"),
@@ -48,6 +54,11 @@ BREAKS = (
     Break("`node.subscribe`"),
     # Processes, servers and pools
     Break("`rpc_cast`"),
+    Break(
+        "a `publish` or `broadcast` after",
+        tests=("simulation/pubsub/test_pubsub.py::test_a_message_that_is_published_after_the_stop_is_counted",),
+    ),
+    Break("a pool's server that starts within `hold_readiness`"),
     # Values and maps
     # Entities
     Break("a backup onto"),

@@ -49,12 +49,12 @@ class Gossip:
 
         Raises:
             EncodeError: The payload can't be encoded, or is too large (``MessageTooLarge``). Nothing was sent.
+            NotConnected: The node has stopped.
         """
         # a copy, since it may be sent again after the caller has changed the value
         packed = self._encode(payload)
         self._limit.check(len(packed))
         self._context.check_size(len(packed))
-        self._context.runtime.warn_if_stopped("its broadcasts reach nobody")
         self._driver.publish_soon(Atom(tag), packed)
         if (process := caller_in(self._context.runtime)) is not None:
             for gate in self._driver.gates():

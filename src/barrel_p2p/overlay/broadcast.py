@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from barrel_p2p.distribution.channel import IN_ORDER, Channel, Urgency
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.distribution.peer_driver import PeerDriver
-from barrel_p2p.errors import EncodeError
+from barrel_p2p.errors import EncodeError, NotConnected
 from barrel_p2p.metrics.instruments import (
     GOSSIP_DROPPED,
     GOSSIP_RECEIVED,
@@ -22,6 +22,7 @@ from barrel_p2p.metrics.instruments import (
     IHAVE_SENT,
     PRUNE_SENT,
 )
+from barrel_p2p.overlay.backlog import Backlog
 from barrel_p2p.overlay.hyparview.events import Notification, PeerUp, TrafficSeen
 from barrel_p2p.overlay.pacer import Pacer
 from barrel_p2p.overlay.plumtree import events
@@ -78,7 +79,10 @@ class BroadcastDriver(PeerDriver):
         known_since: Returns the earliest time at which a neighbour is known to have run. Membership sets it.
     """
 
-    def __init__(self, context: ServiceContext, membership: PeerDriver, is_silent: Callable[[str], bool]) -> None:
+    def __init__(
+        self, context: ServiceContext, membership: PeerDriver, is_silent: Callable[[str], bool], backlog: Backlog
+    ) -> None:
+        self._backlog = backlog
         self._tags: dict[str, _Tag] = {}
         self.machine = Plumtree(
             context.name, PlumtreeConfig(), is_leaf=context.is_client, is_idempotent=self._is_idempotent
@@ -112,12 +116,20 @@ class BroadcastDriver(PeerDriver):
 
     def publish_soon(self, tag: Atom, packed: bytes) -> None:
         """Broadcast an encoded term. It may wait for further broadcasts, but this node's subscribers get it at once."""
+        if self._stopped:
+            raise NotConnected(f"{self._context.name} has stopped, so nobody would get its broadcast")
+        if self._backlog.keeps_broadcasts:
+            self._backlog.keep_broadcast(partial(self._submit, tag, packed), len(packed))
+        else:
+            self._submit(tag, packed)
+        if tag in self.subscribers or tag in self._tags:
+            self._deliver(tag, self._context.codec.decode(packed), None)  # a copy, because they may change it
+
+    def _submit(self, tag: Atom, packed: bytes) -> None:
         for channel in self._neighbours():
             channel.needs_flush = True
-        decode = self._context.codec.decode
-        self.pacer.submit(partial(self.spread, tag, decode(packed), packed), AROUND_BYTES + len(packed))
-        if tag in self.subscribers or tag in self._tags:
-            self._deliver(tag, decode(packed), None)  # a copy, because they may change it
+        payload = self._context.codec.decode(packed)
+        self.pacer.submit(partial(self.spread, tag, payload, packed), AROUND_BYTES + len(packed))
 
     def spread(self, tag: Atom, payload: Any, packed: bytes | None = None) -> None:
         """Send a broadcast to the other nodes now, ahead of those that wait. ``packed`` is its encoding."""
@@ -151,6 +163,8 @@ class BroadcastDriver(PeerDriver):
 
     def gates(self) -> list[Gate]:
         """A gate for each busy channel that broadcasts go over. It also opens when the channel falls silent."""
+        if self._backlog.gate.closed and self._backlog.keeps_broadcasts:
+            return [self._backlog.gate]
         gates = []
         for peer in self.machine.eager:
             channel = self._context.channel(Atom(peer))

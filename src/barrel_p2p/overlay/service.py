@@ -20,6 +20,7 @@ from barrel_p2p.net.discovery.contacts import Contacts
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.options import Address
 from barrel_p2p.overlay.api import Gossip
+from barrel_p2p.overlay.backlog import Backlog
 from barrel_p2p.overlay.broadcast import BroadcastDriver, TagPolicy
 from barrel_p2p.overlay.hyparview import events
 from barrel_p2p.overlay.hyparview.machine import HyParView
@@ -47,6 +48,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         addresses: Where peers listen. Addresses of contacts are added.
 
     Attributes:
+        backlog: Keeps the program's messages until the node has joined.
         broadcasts: Carries broadcasts to all nodes of the overlay.
         gossip: The same for users.
         idle: Closes channels that nobody uses.
@@ -72,7 +74,8 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         self._look_up: asyncio.Task[None] | None = None
         self._extra_look_up: asyncio.Task[None] | None = None
         self._contact_watchers: list[Callable[[Sequence[Atom]], None]] = []
-        self.broadcasts = BroadcastDriver(kernel, self, self._machine.is_silent)
+        self.backlog = Backlog(kernel)
+        self.broadcasts = BroadcastDriver(kernel, self, self._machine.is_silent, self.backlog)
         self._departure_watchers: list[Callable[[Atom], None]] = []
         self.broadcasts.handle(DEPARTURES, self._departed, TagPolicy(is_idempotent=True, is_urgent=True))
         self.gossip = Gossip(self.broadcasts, kernel)
@@ -150,6 +153,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
             if look_up is not None:
                 look_up.cancel()
         self._settle(NotConnected(f"{self._name} stops"))
+        self.backlog.stop()
         self.broadcasts.stop()
         self.idle.stop()
 
@@ -293,6 +297,8 @@ class Overlay(PeerDriver, PeerListener, NodeService):
             case events.Notify(what):
                 for listener in self._listeners:
                     listener(what)
+                if isinstance(what, (events.PeerUp, events.Left)):
+                    self.backlog.release_broadcasts()
                 self._notify(what)
             case events.WarnOfFullView(peer):
                 text = (

@@ -1,6 +1,7 @@
 """Offers the pooled servers of this node: after their ``init``, when the node has joined and its maps have caught up.
 
 The start of a server doesn't wait for the node. It would block its supervisor for as long as the node is cut off.
+Within ``hold_readiness`` the program still prepares the server, perhaps by calling it. So only its own node finds it.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Hashable
 from contextvars import Context
+from enum import Enum, auto
 from typing import Any
 
 from msgspec import Struct
@@ -29,13 +31,20 @@ from barrel_p2p.term.types import Pid
 log = logging.getLogger("barrel_p2p.registry")
 
 
+class _Stage(Enum):
+    IN_INIT = auto()
+    WAITING = auto()  # for the node to join, and for its maps
+    HELD = auto()  # by ``hold_readiness``
+
+
 class _Reservation(Struct):
     """A server that is not offered yet."""
 
     name: Any
     pid: Pid
     monitor: Monitor
-    has_started: bool = False
+    stage: _Stage = _Stage.IN_INIT
+    offering: asyncio.Task[None] | None = None
 
 
 class Offers:
@@ -46,8 +55,14 @@ class Offers:
     """
 
     def __init__(
-        self, context: ServiceContext, registry: RegistryService, joining: JoiningService, maps: MapsService
+        self,
+        context: ServiceContext,
+        registry: RegistryService,
+        joining: JoiningService,
+        maps: MapsService,
+        is_readiness_held: Callable[[], bool],
     ) -> None:
+        self._is_readiness_held = is_readiness_held
         self._runtime = context.runtime
         self._registry = registry
         self._joining = joining
@@ -55,7 +70,6 @@ class Offers:
         self._reserved: dict[Hashable, _Reservation] = {}
         self._retired: dict[Hashable, Pid] = {}
         self._changed = asyncio.Event()
-        self._is_waiting = False
         self._tasks = Tasks(context.runtime.loop)
         self.on_unready: list[Callable[[], None]] = []
         joining.on_ready.append(self._changed.set)
@@ -84,12 +98,23 @@ class Offers:
 
     def offer(self, name: Any) -> None:
         reservation = self._reserved[name_key(name)]
-        reservation.has_started = True
-        if self._joining.ready and not self._maps.catching_up():
+        reservation.stage = _Stage.WAITING
+        if self._can_serve() and not self._is_readiness_held():
             self._register(reservation)
-        elif not self._is_waiting:
-            self._is_waiting = True
-            self._tasks.start(self._offer_later(), Context())
+            return
+        if self._can_serve():
+            self._hold(reservation)
+        reservation.offering = self._tasks.start(self._offer_later(reservation), Context())
+
+    def is_waiting(self, name: Any) -> bool:
+        """Whether a server of that name has started, and waits for its node."""
+        reservation = self._reserved.get(name_key(name))
+        return reservation is not None and reservation.stage is _Stage.WAITING
+
+    def held_instance(self, name: Any) -> Pid | None:
+        """The server that takes the requests of this node only."""
+        reservation = self._reserved.get(name_key(name))
+        return reservation.pid if reservation is not None and reservation.stage is _Stage.HELD else None
 
     def withdraw(self, name: Any) -> None:
         self._release(name)
@@ -105,18 +130,14 @@ class Offers:
         self._runtime.watch(pid, lambda _: self._forget(key, pid))
 
     async def wait_for(self, name: Any, timeout: float | None) -> None:
-        """Wait while a server of that name has started, and is not offered yet."""
-        key = name_key(name)
-        await wait_until(
-            lambda: key not in self._reserved or not self._reserved[key].has_started, self._changed, timeout
-        )
+        await wait_until(lambda: not self.is_waiting(name), self._changed, timeout)
 
     def is_called_from_init(self) -> bool:
         """Whether the current task runs the ``init`` of a server that has a reservation."""
         caller = caller_in(self._runtime)
         if caller is None or caller.task is not asyncio.current_task():
             return False
-        return any(each.pid == caller.pid and not each.has_started for each in self._reserved.values())
+        return any(each.pid == caller.pid and each.stage is _Stage.IN_INIT for each in self._reserved.values())
 
     def are_complete(self) -> bool:
         return not self._reserved
@@ -125,30 +146,40 @@ class Offers:
         reasons = []
         for reservation in self._reserved.values():
             server = f"its server for the pool {shown(reservation.name, 80)}"
-            if not reservation.has_started:
+            if reservation.stage is _Stage.IN_INIT:
                 reasons.append(f"the init of {server} has not returned")
-            elif self._joining.ready and self._maps.is_ready():  # Otherwise these give their own reasons.
+            elif self._joining.ready and self._maps.is_ready() and self._maps.catching_up():  # else others tell why
                 reasons.append(f"{server} waits for a map to catch up")
         return reasons
 
     def stop(self) -> None:
         self._tasks.cancel()
 
-    async def _offer_later(self) -> None:
+    def _can_serve(self) -> bool:
+        return self._joining.ready and not self._maps.catching_up()
+
+    def _hold(self, reservation: _Reservation) -> None:
+        reservation.stage = _Stage.HELD
+        self._registry.early_casts.release(reservation.name)
+        self._changed.set()
+
+    async def _offer_later(self, reservation: _Reservation) -> None:
         await wait_until(lambda: self._joining.ready, self._changed)
-        while self._maps.catching_up():
-            await asyncio.wait(self._maps.catching_up())
-        self._is_waiting = False
-        for reservation in [each for each in self._reserved.values() if each.has_started]:
-            try:
-                self._register(reservation)
-            except (BarrelError, ValueError) as error:
-                log.error(
-                    "the server for the pool %s ends, because it can't be offered: %s", shown(reservation.name), error
-                )
-                process = self._runtime.find(reservation.pid)
-                if process is not None:
-                    self._runtime.terminate(process, reason_of(error))
+        while self._maps.catching_up() or self._is_readiness_held():
+            if self._maps.catching_up():
+                await asyncio.wait(self._maps.catching_up())
+            else:
+                self._hold(reservation)
+                await wait_until(lambda: not self._is_readiness_held(), self._runtime.may_be_ready)
+        reservation.offering = None
+        try:
+            self._register(reservation)
+        except (BarrelError, ValueError) as error:
+            text = "the server for the pool %s ends, because it can't be offered: %s"
+            log.error(text, shown(reservation.name), error)
+            process = self._runtime.find(reservation.pid)
+            if process is not None:
+                self._runtime.terminate(process, reason_of(error))
 
     def _register(self, reservation: _Reservation) -> None:
         self._release(reservation.name)
@@ -163,5 +194,7 @@ class Offers:
         reservation = self._reserved.pop(name_key(name), None)
         if reservation is not None:
             self._runtime.end_monitor(reservation.monitor)
+            if reservation.offering is not None:
+                reservation.offering.cancel()
             self._changed.set()
             self._runtime.may_be_ready.set()

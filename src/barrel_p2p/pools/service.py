@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import NodeService, ServiceContext
@@ -39,10 +39,12 @@ class PoolsService(NodeService, Resolver):
         registry: RegistryService,
         joining: JoiningService,
         maps: MapsService,
+        is_readiness_held: Callable[[], bool],
     ) -> None:
         self._runtime = context.runtime
         self._meters = registry.meters
-        self.offers: Final = Offers(context, registry, joining, maps)
+        self._early_casts = registry.early_casts
+        self.offers: Final = Offers(context, registry, joining, maps, is_readiness_held)
         self._wire = Wire(context)
         self.serving: Final = Serving(context, self._wire)
         self._calls = PoolCalls(context, membership, joining, registry, self.offers, OpenCalls(context, self._wire))
@@ -76,25 +78,31 @@ class PoolsService(NodeService, Resolver):
         self._meters.stream_unanswered(name, "pool", timeout)
 
     def whereis_name(self, name: Any) -> Pid | None:
-        return self._calls.pick(name)
+        return self._calls.pick(name) or self.offers.held_instance(name)
 
     def known_pid(self, name: Any) -> Pid | None:
         return self.whereis_name(name)
 
     def send_name(self, name: Any, sender: Process | None, message: Any) -> None:
-        self._send_to(self._receiver(name), sender, message)
+        pid = self.whereis_name(name)
+        if pid is None:
+            self._keep_or_raise(name, sender, message)
+        else:
+            self._send_to(pid, sender, message)
 
     def send_for_thread(self, name: Any, original: Any, fixed: Any) -> None:
-        pid = self._receiver(name)
-        self._send_to(pid, None, original if pid.node == self._runtime.name else fixed)
-
-    def _receiver(self, name: Any) -> Pid:
-        pid = self._calls.pick(name)
+        pid = self.whereis_name(name)
         if pid is None:
-            error = NoProc(NOPROC, f"nobody is registered as {via(POOL, name)!r}")
+            self._keep_or_raise(name, None, fixed)
+        else:
+            self._send_to(pid, None, original if pid.node == self._runtime.name else fixed)
+
+    def _keep_or_raise(self, name: Any, sender: Process | None, message: Any) -> None:
+        to = via(POOL, name)
+        if not self._early_casts.keep(to, sender, message, is_starting_here=self.offers.is_waiting(name)):
+            error = NoProc(NOPROC, f"nobody is registered as {to!r}")
             self._meters.call_failed(name, "pool", error)
             raise error
-        return pid
 
     def _send_to(self, pid: Pid, sender: Process | None, message: Any) -> None:
         if pid.node == self._runtime.name and is_cast(message):

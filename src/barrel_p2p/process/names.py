@@ -79,6 +79,10 @@ class Resolver(ABC):
         """A reader has stopped waiting for an item. ``timeout`` is None if the read was cancelled."""
         return None
 
+    def keep_message(self, to: ServerName, sender: Process | None, message: Any) -> bool:
+        """Nobody is known to have the name. Return whether the registry will send the message later."""
+        return False
+
     def send_name(self, name: Any, sender: Process | None, message: Any) -> None:
         """Send to the process of a name as soon as it runs."""
         raise NotImplementedError

@@ -31,14 +31,20 @@ class Shutdown:
         """It takes several rounds, because a process may start others as it ends."""
         while True:
             now = self._runtime.loop.time()
-            supervisors = set(self._runtime.supervisors.values())
+            supervisors = self._supervisors()
             has_told = await self._signal_in_slices(supervisors, kills=now >= self._kill_at)
             rest = [process for id, process in self._runtime.processes.items() if id in self._told]
             tasks = [process.task for process in rest if process.task is not None]
             if not tasks and not has_told:
                 return
-            if tasks and not await self._await_ends(tasks, now, has_supervisor=not supervisors.isdisjoint(rest)):
+            if tasks and not await self._await_ends(tasks, now, supervisors.intersection(rest)):
                 return
+
+    def _supervisors(self) -> set[Process]:
+        """The processes that have children here, or wait for the cleanup of a child on another node."""
+        runtime = self._runtime
+        waiting = [runtime.find(pid) for child, pid in runtime.awaited_cleanups if child.node != runtime.name]
+        return {*runtime.supervisors.values(), *filter(None, waiting)}
 
     async def _signal_in_slices(self, supervisors: set[Process], *, kills: bool) -> bool:
         """Return whether any process has got a new signal."""
@@ -75,13 +81,15 @@ class Shutdown:
         self._runtime.exit_signal(process, self._runtime.pid, signal, linked=False)
         return True
 
-    async def _await_ends(self, tasks: list[asyncio.Task[object]], now: float, *, has_supervisor: bool) -> bool:
+    async def _await_ends(self, tasks: list[asyncio.Task[object]], now: float, supervisors: set[Process]) -> bool:
         """Wait until the next round is due. Return False if the killed processes have had their time too."""
         give_up_at = self._kill_at + self._timeout
         if now < self._kill_at:
             await asyncio.wait(tasks, timeout=self._kill_at - now)
-        elif has_supervisor:
-            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        elif supervisors:
+            ended: set[asyncio.Task[object]] = set()
+            while not ended and supervisors <= self._supervisors():  # One may have killed a child whose node hangs.
+                ended, _ = await asyncio.wait(tasks, timeout=self._timeout, return_when=asyncio.FIRST_COMPLETED)
             self._kill_at = self._runtime.loop.time()
         elif now < give_up_at:
             await asyncio.wait(tasks, timeout=give_up_at - now)

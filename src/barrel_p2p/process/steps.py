@@ -127,7 +127,7 @@ class Steps:
         if not self._hard:
             text = (
                 "the cleanup of process %s is cut off, because it takes too long after the exit signal %s. For more "
-                "time, raise the shutdown of its ChildSpec. Without a supervisor on its own node, it must trap exits%s"
+                "time, raise the shutdown of its ChildSpec. Without a supervisor, it must trap exits%s"
             )
             reason = ReasonText(process.exit_reason)
             logger.warning(text, process, reason, stack_text(process.coro), extra=fields_of(process.label))

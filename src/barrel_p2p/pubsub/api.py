@@ -47,6 +47,7 @@ class PubSub(Topics):
 
         Raises:
             EncodeError: The message can't be encoded, or is too large (``MessageTooLarge``). Nothing was sent.
+            NotConnected: The node has stopped.
         """
         runtime_of(self._runtime)  # checks the thread
         await self._service.publish(topic_key(topic), message)
@@ -59,9 +60,11 @@ class PubSub(Topics):
 
         Raises:
             EncodeError: The message can't be encoded, or is too large (``MessageTooLarge``). Nothing was sent.
+            NotConnected: The node has stopped.
         """
         key = topic_key(topic)
         if get_ident() != self._runtime.thread:
+            self._service.check_running()
             self._from_thread(self._service.send, key, self._runtime.snapshot(message))
             return
         self._service.send(key, message)
@@ -105,5 +108,5 @@ class PubSub(Topics):
         """
         if name not in self._phoenix:
             runtime_of(self._runtime)  # checks the thread
-            self._phoenix[name] = PhoenixPubSub(self._context, self._groups, name)
+            self._phoenix[name] = PhoenixPubSub(self._context, self._groups, name, self._service.check_running)
         return self._phoenix[name]

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import re
 from _thread import get_ident
+from collections.abc import Callable
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
@@ -45,9 +46,10 @@ class PhoenixPubSub(Topics):
     Elixir sees a ``str`` as a binary. Its binaries arrive as ``bytes``.
     """
 
-    def __init__(self, context: ServiceContext, groups: Groups, name: str) -> None:
+    def __init__(self, context: ServiceContext, groups: Groups, name: str, check_running: Callable[[], None]) -> None:
         super().__init__(context.runtime, Subscribers(context))
         self._groups = groups
+        self._check_running = check_running
         self._group = Atom(f"Elixir.{name.removeprefix('Elixir.')}.Adapter")
         self._pool = re.compile(re.escape(self._group) + r"(_[0-9]+)?")
         self._workers: dict[Atom, Pid] = {}
@@ -58,6 +60,7 @@ class PhoenixPubSub(Topics):
 
         Raises:
             EncodeError: The message can't be encoded. If it is too large for only some nodes, others may have got it.
+            NotConnected: The node has stopped.
         """
         self._broadcast(topic, message, PUBSUB)
 
@@ -81,6 +84,7 @@ class PhoenixPubSub(Topics):
 
     def _broadcast(self, topic: str | bytes, message: Any, dispatcher: Atom) -> None:
         key = topic_key(topic)
+        self._check_running()
         if get_ident() != self._runtime.thread:
             self._from_thread(self._send, key, message, self._runtime.snapshot(message), dispatcher)
         else:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from functools import partial
 from typing import Any, Final, Literal
 
 from barrel_p2p.distribution.announcement import Feature
@@ -15,6 +16,7 @@ from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.distribution.limits import ENVELOPE, own_limits
 from barrel_p2p.distribution.peer_driver import PeerDriver
+from barrel_p2p.errors import NotConnected
 from barrel_p2p.membership.peer import PeerChanged, State
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.instruments import PUBSUB_DROPPED
@@ -56,6 +58,7 @@ class PubSubService(PeerDriver, NodeService):
         super().__init__(self._interests, kernel, wire.NAME)
         self._kernel = kernel
         self._overlay = overlay
+        self._backlog = overlay.backlog
         self._membership = membership
         self._encode = kernel.options.codec(exact_empty_str=True, around=AROUND_PAYLOAD + 1).encode
         self._limit = own_limits(kernel.options.max_message).user
@@ -115,6 +118,8 @@ class PubSubService(PeerDriver, NodeService):
         """Send a message as soon as no subscriber's node is congested."""
         while gates := self.gates(topic):
             await gates[0].future()
+        if self._stopped:
+            await asyncio.sleep(0)  # A loop that retries must not hold the event loop.
         if self.send(topic, message) or self._time_slice.must_give_way():
             await self._time_slice.next_turn()
         if topic in self.subscribers.topics and (process := caller_in(self._kernel.runtime)) and process.gates:
@@ -126,21 +131,33 @@ class PubSubService(PeerDriver, NodeService):
         if (size := len(topic) + len(body)) > MIN_MESSAGE - ENVELOPE:
             self._limit.check(size)
             self._kernel.check_size(size)
-        if self._stopped:
-            self._kernel.telemetry.count(PUBSUB_DROPPED, self._kernel.name, "stopped")
-            log.warning("all subscribers miss a message that was published after %s had stopped", self._kernel.name)
-            return False
+        self.check_running()
         full = False
-        # A connected node may have joined before its seed hears of it. So the seed must keep these messages.
-        if self._standing == "member" or (self._standing == "new" and self._kernel.connections.open):
-            self._published += 1
-            full = (self._sender or self._start_sender()).add(topic, body)
+        if self._standing == "new" and self._backlog.keeps_broadcasts:
+            self._backlog.keep_broadcast(partial(self._send_to_peers, topic, body), size, self._count_unjoined)
+        else:
+            full = self._send_to_peers(topic, body)
         if topic in self.subscribers.topics:  # they get a copy, as on other nodes
             self.subscribers.deliver(topic, self._kernel.codec.decode(body), caller_in(self._kernel.runtime))
         elif self._may_be_lonely:
             self._may_be_lonely = False
             self._timers.start("unjoined", UNJOINED_S, self._check_joined)
         return full
+
+    def check_running(self) -> None:
+        if self._stopped:
+            raise NotConnected(f"{self._kernel.name} has stopped, so nobody would get what it publishes")
+
+    def _send_to_peers(self, topic: bytes, body: bytes) -> bool:
+        """Return whether the message has filled a chunk."""
+        # A connected node may have joined before its seed hears of it. So the seed must keep these messages.
+        if self._standing == "member" or (self._standing == "new" and self._kernel.connections.open):
+            self._published += 1
+            return (self._sender or self._start_sender()).add(topic, body)
+        return False
+
+    def _count_unjoined(self) -> None:
+        self._kernel.telemetry.count(PUBSUB_DROPPED, self._kernel.name, "not_joined")
 
     def _check_joined(self) -> None:
         if self._standing == "new":
@@ -149,6 +166,8 @@ class PubSubService(PeerDriver, NodeService):
 
     def gates(self, topic: bytes) -> list[Gate]:
         """The closed gates that publishers of a topic must wait for."""
+        if self._backlog.gate.closed and self._backlog.keeps_broadcasts:
+            return [self._backlog.gate]
         sender = self._sender
         return sender.gates(topic) if sender is not None and sender.congested else []
 

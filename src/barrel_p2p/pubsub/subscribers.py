@@ -12,7 +12,7 @@ from typing import Any
 from msgspec import Struct, field
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.errors import EncodeError
+from barrel_p2p.errors import EncodeError, NotConnected
 from barrel_p2p.metrics.instruments import PUBSUB_DROPPED
 from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.bounded import BoundedProcess, WhenFull
@@ -174,7 +174,7 @@ class Topics:
         def run() -> None:
             try:
                 publish(*arguments)
-            except EncodeError as error:
+            except (EncodeError, NotConnected) as error:
                 log.error("a message that a thread has broadcast is lost: %s", error)
 
         self._runtime.call_from_thread(Context().run, run)

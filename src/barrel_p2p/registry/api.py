@@ -13,7 +13,8 @@ from barrel_p2p.errors import CallError, CallTimeout, NameTaken, NoProc
 from barrel_p2p.global_names.api import Global
 from barrel_p2p.process.call import NamedCall
 from barrel_p2p.process.current import current_process
-from barrel_p2p.process.names import Resolver
+from barrel_p2p.process.names import Resolver, ServerName
+from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.process.time_slice import cooperative
@@ -313,6 +314,9 @@ class _Names(Resolver):
 
     def stream_unanswered(self, name: Any, timeout: CallTimeout | None) -> None:
         self._service.meters.stream_unanswered(name, "registry", timeout)
+
+    def keep_message(self, to: ServerName, sender: Process | None, message: Any) -> bool:
+        return self._service.early_casts.keep(to, sender, message)
 
     def known_pid(self, name: Any) -> Pid | None:
         return self.whereis_name(name)

@@ -25,6 +25,7 @@ from barrel_p2p.process.current import caller_in
 from barrel_p2p.process.process import RUNNING
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.watch import Latest, Watch, Watches
+from barrel_p2p.registry.early_casts import EarlyCasts
 from barrel_p2p.registry.metadata import Metadata
 from barrel_p2p.registry.meters import Meters
 from barrel_p2p.registry.proxies import Proxies
@@ -101,6 +102,7 @@ class RegistryService(PeerListener, NodeService):
             REGISTRY, self.state, notify=self._changed, slices=service_slices, joins_deltas=True, tells_erlang=True
         )
         self.replicated: Final = (self.state.entries, self._replica)
+        self.early_casts = EarlyCasts(context, overlay.backlog)
         self.search = SearchDriver(context, overlay, self._first_for_others)
         self.proxies = Proxies(context, self.lookup)
         self.meters = Meters(context, self.lookup)
@@ -285,7 +287,10 @@ class RegistryService(PeerListener, NodeService):
         if found is None:
             return None
         node, pid = found
-        return None if node == self._context.name or self.is_outdated(pid) else found
+        if node == self._context.name or self.is_outdated(pid):
+            return None
+        self.early_casts.release(name, pid)
+        return found
 
     def is_outdated(self, pid: Pid) -> bool:
         """Whether the node of a service has restarted, though its entry is still there."""
@@ -330,6 +335,10 @@ class RegistryService(PeerListener, NodeService):
             for change in changes:
                 self._tell_subscribers(change)
         self.proxies.changed(changes)
+        if self.early_casts:
+            for change in changes:
+                if change.name in self.early_casts and self.lookup(change.name):
+                    self.early_casts.release(change.name)
 
     def _note_internal(self, name: Atom) -> None:
         if self.state.entries.has(name):

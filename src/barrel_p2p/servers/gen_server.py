@@ -151,9 +151,8 @@ class GenServer:
     async def terminate(self, reason: Any) -> Any:
         """Clean up before the server ends. The result is ignored.
 
-        The server calls it after ``Stop``, after a crash of a callback, and when the parent ends if the server traps
-        exits. It isn't called when an exit signal ends the process. The code after a ``yield`` in ``init`` runs even
-        then.
+        The server calls it after ``Stop``, after a crash of a callback, and at each orderly end, such as a shutdown by
+        its supervisor or its node. It isn't called after a kill, or when the crash of a linked process ends the server.
         """
 
     async def handoff(self) -> Any:

@@ -25,7 +25,6 @@ from barrel_p2p.process.reasons import KILL, SHUTDOWN, is_orderly, is_word, user
 from barrel_p2p.process.requests import send_request
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor, NameOnNode
-from barrel_p2p.process.steps import Steps
 from barrel_p2p.process.system import sendable
 from barrel_p2p.process.timers import send_after
 from barrel_p2p.servers.child import Child, ChildSpec
@@ -196,6 +195,7 @@ class Supervision:
                     await asyncio.wait([ending.reason], timeout=ending.deadline - runtime.loop.time())
                     if not ending.reason.done():
                         exit(ending.pid, KILL)
+                        runtime.awaited_cleanups.discard((ending.pid, self._process.pid))
             for ending in endings:
                 self._report_shutdown(ending.spec, await ending.reason)
         finally:
@@ -210,10 +210,8 @@ class Supervision:
         monitor = runtime.monitor(self._process.pid, partial(set_result, reason), pid, runtime.reference())
         unlink(pid)
         exit(pid, KILL if spec.shutdown == "brutal_kill" else SHUTDOWN)
-        seconds = spec.shutdown if isinstance(spec.shutdown, (int, float)) else None
-        process = runtime.find(pid)
-        if process is not None and isinstance(process.steps, Steps):
-            process.steps.allow(seconds)
+        seconds = spec.shutdown if isinstance(spec.shutdown, (int, float)) and spec.shutdown < inf else None
+        runtime.allow_cleanup(pid, seconds)
         deadline = inf if seconds is None else runtime.loop.time() + seconds
         return _Ending(spec, pid, deadline, monitor, reason)
 

@@ -195,7 +195,7 @@ async def test_a_timer_ends_with_the_process_that_it_would_send_to(world):
 
 @pytest.mark.parametrize("traps_exits", [False, True])
 @story
-async def test_a_child_on_another_node_gets_more_than_five_seconds_only_if_it_traps_exits(world, traps_exits):
+async def test_a_child_on_another_node_gets_its_shutdown(world, traps_exits):
     flushed = []
 
     async def worker():
@@ -219,8 +219,7 @@ async def test_a_child_on_another_node_gets_more_than_five_seconds_only_if_it_tr
         await Supervisor.stop(supervisor)
 
     await ann.run(program)
-    assert bool(flushed) == traps_exits
-    assert sum("trap exits" in line.text for line in warnings_of(world, "is cut off")) == (not traps_exits)
+    assert flushed and not warnings_of(world, "is cut off")
 
 
 @pytest.mark.parametrize("is_wrapped", [False, True])

@@ -104,7 +104,7 @@ ROLES = pytest.mark.parametrize("role", ["server", "pool", "entity"])
         ("Stop", "bye", ["unwound", "terminate", "cleanup"]),
         ("Exit", "broken", ["unwound", "terminate", "cleanup"]),
         ("failed task", "OSError: the relay is down", ["unwound", "cleanup"]),
-        ("shutdown", "shutdown", ["unwound", "cleanup"]),
+        ("shutdown", "shutdown", ["unwound", "terminate", "cleanup"]),
         ("kill", "killed", []),
     ],
 )
@@ -126,12 +126,11 @@ async def test_the_cleanup_comes_last_and_before_the_caller_learns_of_the_end(wo
 
 @ROLES
 @story
-async def test_a_node_stops_after_the_cleanup_and_warns_of_a_skipped_terminate(world, role):
+async def test_a_node_stops_after_the_cleanup_and_terminate(world, role):
     (host,) = await world.cluster(1)
     await host.run(busy_mailer, host.node, role)
     await host.stop()
-    assert events[0] == "unwound" and events[-1] == "cleanup"
-    assert len(warnings_of(world, "without its terminate")) == ("terminate" not in events)
+    assert events[0] == "unwound" and events[-2:] == ["terminate", "cleanup"]
 
 
 class Slow(GenServer):

@@ -499,15 +499,6 @@ async def test_gossip_slows_its_sender_and_a_loss_is_reported(world):
 
 
 @story
-async def test_a_message_that_is_published_after_the_stop_is_counted(world):
-    alice, _ = await world.cluster(2)
-    node = alice.node
-    await alice.stop()
-    await node.pubsub.publish("prices", 1)
-    assert node.telemetry.metrics()["barrel_p2p.pubsub.dropped"].value == 1
-
-
-@story
 async def test_a_client_that_publishes_in_no_cluster_is_warned(world):
     (alice,) = await world.cluster(1)
     joined, script, worker = await world.client(contact_nodes=[alice.name]), await world.client(), await world.client()

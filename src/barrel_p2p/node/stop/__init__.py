@@ -2,6 +2,6 @@
 
 ``steps`` has the order of all steps, and their common deadline. Most steps belong to services. These two are here:
 
-    running calls:  withdrawal (callers choose other nodes, and the accepted calls finish)
+    running calls:  withdrawal (callers choose other nodes, and the accepted calls and casts finish)
     last messages:  last_messages (peers take what is under way, before the connections close)
 """

@@ -22,7 +22,7 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.entities.options import DEFAULTS
 from barrel_p2p.entities.service import EntitiesService
-from barrel_p2p.maps.service import MapsService
+from barrel_p2p.maps.service import DRAIN_S, MapsService
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.node.readiness_log import ReadinessLog
 from barrel_p2p.node.ready_file import ReadyFile
@@ -61,6 +61,7 @@ class Step(Struct, frozen=True):
         at_least_s: The earlier steps must leave it this time.
         whom: Names who holds it up.
         limits_itself: The deadline doesn't cut it short.
+        spares_s: It may have no end of its own, so it leaves the later steps this time on top of theirs.
     """
 
     what: str
@@ -68,6 +69,7 @@ class Step(Struct, frozen=True):
     at_least_s: float
     whom: Callable[[], str] | None = None
     limits_itself: bool = False
+    spares_s: float = 0.0
 
 
 class StopSteps:
@@ -87,8 +89,10 @@ class StopSteps:
                 Step("running reminders", reminders.runner.finish, at_least_s=1),
                 Step("the hand-over of its entities", entities.drain, at_least_s=1, whom=entities.awaited),
                 Step("the delivery of reminders", reminders.drain, at_least_s=1),
+                Step("messages that wait for its join", services[Overlay].backlog.drain, at_least_s=0),
                 Step("published messages", services[PubSubService].drain, at_least_s=1),
                 Step("running calls", services[Withdrawal].drain, at_least_s=5 + extra_for_calls(kernel.options)),
+                Step("the casts of its pools", services[Withdrawal].finish_casts, at_least_s=1, spares_s=DRAIN_S),
                 Step("the delivery of its maps", services[MapsService].drain, at_least_s=1),
                 Step("its byte streams", streams._drain, at_least_s=1),
             ],
@@ -106,7 +110,7 @@ class StopSteps:
 
     def _reserve_after(self, step: Step) -> float:
         steps = list(chain.from_iterable(self._steps.values()))
-        return sum(later.at_least_s for later in steps[steps.index(step) + 1 :])
+        return step.spares_s + sum(later.at_least_s for later in steps[steps.index(step) + 1 :])
 
     @cached_property
     def _deadline(self) -> StopDeadline:

@@ -46,19 +46,30 @@ class Withdrawal(NodeService):
                     await self._finish_calls_of_peers()
                     self._kernel.connections.refuse_newcomers()
                 await finish_calls(self._kernel.runtime)
-                await self._pools.finish_casts()
         except TimeoutError:
             runtime = self._kernel.runtime
             calls = [call for call in accepted_calls(runtime) if is_at_work(runtime, call)]
-            self._warn("unanswered calls", Counter(call.target for call in calls if call.target is not None))
-            casts = Counter({server.process: server.count_casts() for server in self._pools.servers()})
-            self._warn("unfinished casts", casts)
+            counts = Counter(call.target for call in calls if call.target is not None)
+            self._warn("unanswered calls", counts, "drain_timeout_ms=%d has passed")
 
-    def _warn(self, what: str, counts: Counter[Process]) -> None:
+    async def finish_casts(self) -> None:
+        """Nobody retries a cast. So only the deadline of the stop limits the servers that make progress."""
+        try:
+            if not await self._pools.finish_casts(patience_s=self._kernel.options.drain_timeout_ms / 1000):
+                self._warn_of_casts("none has ended within drain_timeout_ms=%d")
+        except asyncio.CancelledError:
+            self._warn_of_casts("its time is up with drain_timeout_ms=%d")
+            raise
+
+    def _warn_of_casts(self, why: str) -> None:
+        counts = Counter({server.process: server.count_casts() for server in self._pools.servers()})
+        self._warn("unfinished casts", counts, why)
+
+    def _warn(self, what: str, counts: Counter[Process], why: str) -> None:
         servers = sorted({printable(server.title) for server, count in counts.items() if count})
         if not servers:
             return
-        text = "%s stops with %s (%d, of %s), because drain_timeout_ms=%d has passed: raise that option"
+        text = f"%s stops with %s (%d, of %s), because {why}: raise that option"
         named = ", ".join(servers[:MAX_NAMED])
         log.warning(text, self._kernel.name, what, counts.total(), named, self._kernel.options.drain_timeout_ms)
 
