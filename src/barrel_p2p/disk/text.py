@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-import codecs
+import json
+from io import BytesIO, TextIOWrapper
 import re
 import tomllib
 import unicodedata
@@ -14,33 +15,15 @@ from barrel_p2p.errors import ConfigError
 
 BOM: Final = "\ufeff"
 MAX_SECRET_FILE: Final = 4096  # bytes; several times the longest secret in the widest encoding
-# The mark of UTF-32 begins with that of UTF-16, so it comes first.
-_MARKS: Final = (
-    ((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "UTF-32"),
-    ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "UTF-16"),
-)
 
 
 def decode_text(data: bytes, path: Path) -> str:
-    """Decode UTF-8, or the encoding that a byte order mark names. All line ends become ``\\n``. Raises ConfigError."""
-    encoding = next((name for marks, name in _MARKS if data.startswith(marks)), "UTF-8")
+    """Decode UTF-8, UTF-16 or UTF-32, with or without a byte order mark. Line ends become ``\\n``. Raises ConfigError."""
     try:
-        text = data.decode(encoding)
+        return TextIOWrapper(BytesIO(data), json.detect_encoding(data)).read().lstrip(BOM)
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        raise ConfigError(f"{path}: line {line} is not {encoding} text: save the file as UTF-8") from None
-    if "\0" in text:
-        raise ConfigError(f"{path}: has zero bytes, like UTF-16 without a byte order mark: save the file as UTF-8")
-    return text.lstrip(BOM).replace("\r\n", "\n").replace("\r", "\n")
-
-
-def lookalike_in(text: str) -> str | None:
-    """Name the first character that is invisible, or that looks like an ASCII space, quote or hyphen."""
-    for character in text:
-        if character not in " -\t\n" and unicodedata.category(character) in ("Cc", "Cf", "Zs", "Pi", "Pf", "Pd"):
-            name = "byte order mark" if character == BOM else unicodedata.name(character, "control character")
-            return f"the character U+{ord(character):04X} ({name.lower()})"
-    return None
+        raise ConfigError(f"{path}: line {line} is not {error.encoding.upper()} text: save the file as UTF-8") from None
 
 
 def read_secret(path: Path, what: str) -> str:
@@ -63,9 +46,18 @@ def read_secret(path: Path, what: str) -> str:
     text = "\n".join(line for line in decode_text(data, path).rstrip().split("\n") if line.strip())
     if not text:
         raise ConfigError(f"{path} is empty: `barrel cookie FILE` makes a file with a {what}")
-    if (found := lookalike_in(text)) or not text.isascii():
+    if (found := _lookalike_in(text)) or not text.isascii():
         raise ConfigError(f"{path} must contain only printable ASCII, but has {found or 'another character'}")
     return text
+
+
+def _lookalike_in(text: str) -> str | None:
+    """No error shows a secret, so name a character that is invisible, or looks like a space, quote or hyphen."""
+    for character in text:
+        if character not in " -\t\n" and unicodedata.category(character) in ("Cc", "Cf", "Zs", "Pi", "Pf", "Pd"):
+            name = "byte order mark" if character == BOM else unicodedata.name(character, "control character")
+            return f"the character U+{ord(character):04X} ({name.lower()})"
+    return None
 
 
 def _is_surely_a_path(path: Path) -> bool:
@@ -93,8 +85,6 @@ def _advice(error: str, text: str) -> str:
     lines = text.rstrip().split("\n")
     number = re.search(r"at line (\d+)", error)
     line = lines[min(int(number[1]), len(lines)) - 1 if number else -1]
-    if found := lookalike_in(line):
-        return f"; that line has {found}"
     if "\\" in line:
         return "; a text with a backslash needs 'single quotes'"
     if error.startswith("Cannot"):

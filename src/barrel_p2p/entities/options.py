@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from msgspec import Struct, structs
 
+from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.wire import MAX_HOSTS
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.servers.results import Marker
@@ -27,6 +28,12 @@ class KindOptions(Struct, frozen=True):
     store: str | Store | None = None
     on_partition: str = "wait"
     drain_timeout: float = 60.0  # a long answer of a language model
+    attributes: dict[str, str] = {}  # the options that the class has set, each as ``Class.name``
+
+    def origin(self, *names: str) -> str:
+        """A sentence for the end of an error. The author of a class may not have meant its attribute as an option."""
+        found = [self.attributes[name] for name in names if name in self.attributes]
+        return "".join(f". The class attribute {each} sets that option" for each in found)
 
 
 DEFAULTS: Final = structs.asdict(KindOptions())
@@ -34,15 +41,16 @@ DEFAULTS: Final = structs.asdict(KindOptions())
 
 def options_of(entity_class: type | None, **given: Any) -> KindOptions:
     """Each option as it is given, or as the class has it, or by default. Raises ``ConfigError``."""
-    options = {}
+    options, attributes = {}, {}
     for name, value in given.items():
-        if value is OF_CLASS:
-            options[name] = DEFAULTS[name] if entity_class is None else _attribute(entity_class, name)
-        elif (fault := _fault_of(name, value)) is not None:
-            raise ConfigError(fault)
-        else:
+        if value is not OF_CLASS:
+            if (fault := _fault_of(name, value)) is not None:
+                raise ConfigError(fault)
             options[name] = value
-    return KindOptions(**options)
+        elif entity_class is not None and (value := _attribute(entity_class, name)) is not DEFAULTS[name]:
+            options[name] = value
+            attributes[name] = f"{entity_class.__name__}.{name}"
+    return KindOptions(**options, attributes=attributes)
 
 
 def _attribute(server: type, name: str) -> Any:
@@ -55,9 +63,20 @@ def _attribute(server: type, name: str) -> Any:
         fault = "it is neither a postgresql:// URL nor a Store"
     if name == "always" and not isinstance(value, Collection):
         fault = "it is not a tuple of keys"
+    if name == "always" and fault is None:
+        fault = _fault_of_keys(value)
     if fault is not None:
         raise ConfigError(f"{server.__name__}.{name} is an option of its kind, but {fault}. Correct it, or rename it")
     return value
+
+
+def _fault_of_keys(keys: Collection[Any]) -> str | None:
+    try:
+        for key in keys:
+            Key(key)
+    except (TypeError, ValueError) as error:
+        return str(error)
+    return None
 
 
 def _fault_of(name: str, value: Any) -> str | None:

@@ -7,6 +7,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
@@ -37,7 +39,7 @@ from barrel_p2p.storage.service import Stores
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.machine import EARLY
 from barrel_p2p.support.repeat_log import OnceLog
-from barrel_p2p.support.shown import shown
+from barrel_p2p.support.shown import printable, shown
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.entities")
@@ -103,14 +105,17 @@ class EntitiesService(PeerListener, NodeService):
         if self._is_leaving:
             log.warning("%s has stopped or is stopping, so it doesn't host %r", self.name, kind)
             return
-        states = StateStore(
-            self._context,
-            kind,
-            self._stores,
-            options,
-            has_saved=partial(self._joins.start, (kind, STATES), 0, self._announce_states, kind),
-            settings_changed=partial(self._joins.start, (kind, "settings"), 0, self._update_settings, kind),
-        )
+        try:
+            states = StateStore(
+                self._context,
+                kind,
+                self._stores,
+                options,
+                has_saved=partial(self._joins.start, (kind, STATES), 0, self._announce_states, kind),
+                settings_changed=partial(self._joins.start, (kind, "settings"), 0, self._update_settings, kind),
+            )
+        except ConfigError as error:
+            raise ConfigError(f"{error}{options.origin('store', 'on_partition')}") from None
         send = partial(self.send, kind)
         probe = StoreProbe(self._registry, states, send)
         host = HostDriver(server, options, states, self._reminders, self._router, probe, send)
@@ -134,7 +139,7 @@ class EntitiesService(PeerListener, NodeService):
     def replace_server(self, kind: str, server: Callable[[], GenServer], options: KindOptions) -> None:
         """Let another function make the next entities of a hosted kind. Running entities go on."""
         host = self.hosts[kind]
-        if options != host.options:
+        if replace(options, attributes=host.options.attributes) != host.options:
             raise ConfigError(f"{self.name} hosts {kind!r} already, with other options or another Store object")
         if any(needs(server) != needs(host.make) for needs in (may_remind, may_need_state, has_atomic_methods)):
             raise ConfigError(f"{self.name} hosts {kind!r} already, with a server that stores other things")
@@ -159,7 +164,11 @@ class EntitiesService(PeerListener, NodeService):
         self.table.discovery.ask_all()
 
     def _settings(self, kind: str) -> dict[str, Any]:
-        return {"quorum": self.hosts[kind].machine.views.quorum, **self.hosts[kind].states.settings()}
+        host = self.hosts[kind]
+        settings = {"quorum": host.machine.views.quorum, **host.states.settings()}
+        if origin := host.options.origin("quorum"):  # for the errors of callers, which may lack the class
+            settings["quorum_origin"] = origin
+        return settings
 
     def _update_settings(self, kind: str) -> None:
         self._registry.update(host_service(kind), self._settings(kind))
@@ -250,7 +259,8 @@ class EntitiesService(PeerListener, NodeService):
         settings = self._settings(kind) if kind in self.hosts else next(iter(opinion.settings.values()), {})
         living = len(opinion.living) + (kind in self._joining)
         if isinstance(quorum := settings.get("quorum"), int) and living < quorum:
-            return f"{kind!r} has only {living} of the {quorum} hosts of its quorum: start more hosts"
+            origin = printable(f"{settings.get('quorum_origin', '')!s:.300}")
+            return f"{kind!r} has only {living} of the {quorum} hosts of its quorum: start more hosts{origin}"
         if owner is not None:
             return f"{owner} has not started it yet; its init may be slow, or it waits for a dead node or a quorum"
         text = f"no living node hosts {kind!r}: call node.entities.register on one, or on as many as its quorum"
@@ -274,8 +284,9 @@ class EntitiesService(PeerListener, NodeService):
         for node, settings in opinion.settings.items():
             theirs = settings.get("quorum")
             if theirs != ours:
-                text = "%s hosts %s with quorum=%s, and this node with quorum=%s: give all hosts the same number"
-                self._once.warning(text, node, kind, theirs, ours, cause=(kind, node), extra={"peer": node})
+                text = "%s hosts %s with quorum=%s, and this node with quorum=%s: give all hosts the same number%s"
+                origin = self.hosts[kind].options.origin("quorum")
+                self._once.warning(text, node, kind, theirs, ours, origin, cause=(kind, node), extra={"peer": node})
 
     def _services_changed(self, changes: Sequence[ServiceChange]) -> None:
         for name in dict.fromkeys(change.name for change in changes if isinstance(change.name, Atom)):

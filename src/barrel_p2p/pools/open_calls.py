@@ -202,7 +202,7 @@ class OpenCalls:
                 del self._moves[picker, method]
 
     def _can_tell(self, instance: Instance) -> bool:
-        """Only a channel reveals that a node runs Erlang or an older release."""
+        """Only a channel reveals that a node runs Erlang."""
         return self._wire.reaches(instance.node) or not self._wire.is_connected(instance.node)
 
     def _want(self, instance: Instance, method: Atom) -> None:

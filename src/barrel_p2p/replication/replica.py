@@ -163,7 +163,6 @@ class Replica(TableMachine[Event, Action]):
         anti_entropy_s: Seconds between two rounds, give or take a quarter. 0 turns them off.
         tells_erlang: Whether Erlang nodes never ask for this state, so that they have to be told what they missed.
         has_holders: Whether only some nodes may have this replica. It then never calls its copy complete.
-        asks_for_past: Whether a peer asks for the past rows that it lacks. Any other peer gets the whole vector.
 
     Attributes:
         partners: Each with the root at which its copy was last equal to ours.
@@ -181,7 +180,6 @@ class Replica(TableMachine[Event, Action]):
         anti_entropy_s: float = ANTI_ENTROPY_S,
         tells_erlang: bool = False,
         has_holders: bool = False,
-        asks_for_past: Callable[[Atom], bool] = lambda peer: False,
     ) -> None:
         super().__init__()
         self._name = name
@@ -198,7 +196,6 @@ class Replica(TableMachine[Event, Action]):
         self._values = None if self._map is None else ValuesOnly(self._map)
         self._pulls = Pulls(self._map, rng, lambda action: self._out.append(action))
         self._past = PastExchange(self._map, self._answer) if self._map is not None and self._map.keeps_past else None
-        self._asks_for_past = asks_for_past
         self._has_holders = has_holders
         self.partners: dict[Atom, bytes | None] = {}  # until the next ``PartnersChanged``
         self._merged: dict[Atom, None] = {}  # the holders whose copies this one has merged, until ``HolderChanged``
@@ -736,7 +733,7 @@ class Replica(TableMachine[Event, Action]):
     def _vector_for(self, peer: Atom, ours: Comparable) -> Any:
         if self._map is None:
             return ours.testimony(self._wall_ms)
-        if self._past is None or not self._asks_for_past(peer):
+        if self._past is None:
             return self._rows_for(peer, self._map.testimony(self._wall_ms))
         recent = self._map.recent_testimony(self._wall_ms, peer)
         return (ABRIDGED, self._past.checksum_for(peer, self._now), self._rows_for(peer, recent))

@@ -71,7 +71,6 @@ class Replication(PeerListener, NodeService):
             anti_entropy_s=anti_entropy_s,
             tells_erlang=tells_erlang,
             has_holders=has_holders,
-            asks_for_past=self._asks_for_past,
         )
         replica = ReplicaDriver(
             self._context,
@@ -90,10 +89,6 @@ class Replication(PeerListener, NodeService):
         for peer, python in self._neighbours.items():
             replica.tell(self._peer_up(peer, python))
         return replica
-
-    def _asks_for_past(self, peer: Atom) -> bool:
-        channel = self._context.channel(peer)
-        return channel is not None and channel.understands(Feature.PAST_ROWS)
 
     def close(self, name: Atom) -> None:
         """Stop replicating here. Other nodes go on."""

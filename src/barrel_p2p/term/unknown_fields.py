@@ -25,8 +25,8 @@ class Unknown(Struct, frozen=True):
     """The unknown fields of one object.
 
     Attributes:
-        were_stored: They come from stored data, and only go back there. A node of 0.2.0 would make a dict of a message
-            with a field that all versions of the class have dropped.
+        were_stored: They come from stored data, and only go back there. So no reply has a field that all versions of
+            the class have dropped.
     """
 
     fields: dict[Any, Any]

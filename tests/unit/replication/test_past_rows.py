@@ -41,16 +41,15 @@ DAY_MS = 24 * HOUR_MS
 
 
 class Copies:
-    """Three replicas of a map. ``modern`` are the nodes that ask for past rows."""
+    """Three replicas of a map. The nodes outside of ``abridging`` send whole vectors."""
 
-    def __init__(self, modern: tuple[Atom, ...] = NAMES) -> None:
+    def __init__(self, abridging: tuple[Atom, ...] = NAMES) -> None:
         self.now = 0.0
         self.wall_ms = dict.fromkeys(NAMES, NOW)
         self.states = {name: MapState(name, NOW) for name in NAMES}
-        self.replicas = {
-            name: Replica(name, state, rng=Random(name), asks_for_past=lambda peer, own=name: {own, peer} <= {*modern})
-            for name, state in self.states.items()
-        }
+        self.replicas = {name: Replica(name, state, rng=Random(name)) for name, state in self.states.items()}
+        for name in set(NAMES) - set(abridging):
+            self.replicas[name]._vector_for = lambda peer, ours, name=name: ours.testimony(self.wall_ms[name])
         self.wire: deque[tuple[Atom, Event]] = deque()
         self.sent: list[tuple[Atom, Any]] = []  # with the receiver
 
@@ -97,7 +96,7 @@ def random_rows(rng: Random) -> list[Any]:
 @pytest.mark.parametrize("seed", seeds(40, for_release=2000))
 def test_each_round_teaches_what_the_whole_vectors_would(seed: int) -> None:
     rng = Random(seed)
-    abridged, whole = both = Copies(modern=rng.choice([NAMES, NAMES, (A, B)])), Copies(modern=())
+    abridged, whole = both = Copies(abridging=rng.choice([NAMES, NAMES, (A, B)])), Copies(abridging=())
     for _ in range(12):
         one, other = rng.sample(NAMES, 2)
         rows, pruned, hours = random_rows(rng), Atom(f"pod-{rng.randrange(40)}@h"), rng.choice([0, 0, 1, 30])

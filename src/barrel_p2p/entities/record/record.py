@@ -37,7 +37,7 @@ _NONE: Final[Mapping[Any, Any]] = {}
 class Reminder(Struct, frozen=True, array_like=True, gc=False):
     """``payload`` is a stored term, or empty.
 
-    ``nonce`` tells reminders with one name and time apart. A host of 0.3.0 skips it, and writes none. Its bits are
+    ``nonce`` tells reminders with one name and time apart. A stored reminder may lack it. Its bits are
     inverted if the reminder has come from the former row of its key, from which its idempotency keys derive.
     """
 
@@ -73,7 +73,7 @@ class Reply(Struct, frozen=True, array_like=True, gc=False):
         until_ms: After this time nobody needs it.
         callers: The tickets of those who may retry an external id. Any other id is the ticket of its one caller.
             An entry of 8 bytes is the digest of the request without its defaults. An entry of 4 bytes is a guard, see
-            ``atomic.replies``. To an earlier release, each is a ticket that nobody acknowledges.
+            ``atomic.replies``.
             ``atomic.host.PLAIN_ID`` is stored like a digest.
         age_h: The hours in which the store was serving since the hold was last renewed.
     """

@@ -67,6 +67,7 @@ class StateStore:
         store, serves_alone = stores.named(options.store), options.on_partition == "serve"
         self.embedded: KindStore | None = None
         self._has_saved: Callable[[], None] | None = has_saved
+        self._origin = options.origin("store")
         self._disagreement: str | None = None
         self._once = OnceLog(log)
         self.has_only_reminders = False  # The entities may set reminders, but take no state.
@@ -97,7 +98,7 @@ class StateStore:
         elif serves_alone:
             raise ConfigError('on_partition="serve" is for the embedded store: a database has no second history')
         else:
-            self._check = StoreCheck(context, kind, store, settings_changed)
+            self._check = StoreCheck(context, kind, store, settings_changed, self._origin)
             store = self._check.for_entities
             self._tasks.start(self._get_ready(self._check))
         self.store: Store = store
@@ -174,7 +175,7 @@ class StateStore:
         return self._disagreement or self.unavailable_reason(probe_row(0))
 
     def unavailable_reason(self, row: bytes) -> str:
-        reason = (self._check and self._check.reason()) or self.store.obstacle(self.kind, row)
+        reason = (self._check and self._check.reason()) or self.store.obstacle(self.kind, row) + self._origin
         if self.embedded is not None and self.has_only_reminders:
             return f'reminders need a majority unless the kind is registered with on_partition="serve": {reason}'
         return reason
@@ -206,6 +207,7 @@ class StateStore:
             self._disagreement = (
                 f"some hosts of {self.kind!r} save to their disks and some to another store, so no key may start. This "
                 f"host differs from {', '.join(others)}. Give all hosts the same store, and restore a backup into it"
+                f"{self._origin}"
             )
 
     async def leave(self) -> None:

@@ -47,6 +47,7 @@ class StoreCheck:
 
     Args:
         changed: Called when ``settings`` has changed.
+        origin: It ends each reason, and may say where the program names the store.
 
     Attributes:
         identity: That of the store in which this host expects the states, or None.
@@ -58,11 +59,12 @@ class StoreCheck:
         ConfigError: A later release made the mark.
     """
 
-    def __init__(self, context: ServiceContext, kind: str, store: Store, changed: Callable[[], None]) -> None:
+    def __init__(self, context: ServiceContext, kind: str, store: Store, changed: Callable[[], None], origin: str) -> None:
         self._context = context
         self._kind = kind
         self._store = store
         self._changed = changed
+        self._origin = origin
         self._was_marked = is_marked(context.disk, kind)
         self._stage = UNMOVED if not self._was_marked and context.disk.exists(file_name(kind)) else CHECKING
         self._is_identified = False
@@ -87,7 +89,8 @@ class StoreCheck:
 
     def reason(self) -> str | None:
         """Say why this host doesn't use the store, unless it only waits for an answer."""
-        return self._refusal or self._conflict or self._unmoved
+        reason = self._refusal or self._conflict or self._unmoved
+        return None if reason is None else reason + self._origin
 
     def set_hosts(self, hosts: Collection[Atom], settings: Mapping[Atom, Mapping[Any, Any]], *, agree: bool) -> None:
         """``agree`` says that all hosts are known, and that none of them saves to its disk."""
@@ -255,7 +258,7 @@ class StoreCheck:
 
     async def _until(self, is_admitted: Callable[[], bool]) -> None:
         if not (is_admitted() or await wait_until(is_admitted, self._change, PATIENCE_S)):
-            raise unavailable(f"{self.reason() or self._store.obstacle(self._kind, probe_row(0))}.")
+            raise unavailable(f"{self.reason() or self._store.obstacle(self._kind, probe_row(0)) + self._origin}.")
 
 
 class _Gated(Store):

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from barrel_p2p.disk.text import BOM, lookalike_in
+from barrel_p2p.disk.text import BOM
 from barrel_p2p.options import Address, Options, shown_value
 
 NONE: Final = "none"  # the word for None in a text
@@ -32,7 +32,7 @@ def bare(text: str) -> str:
 
 
 def is_none(value: object) -> bool:
-    """Whether a value stands for None. A directory called ``None`` may hold the data of an earlier release."""
+    """Whether a value stands for None. A directory called ``None`` may hold data, so its name stays a path."""
     if not isinstance(value, str):
         return value is None
     return value == NONE or (bare(value).lower() == NONE and not os.path.isdir(value))
@@ -79,7 +79,12 @@ def path(value: object) -> Path:
     written = text(value) if isinstance(value, str) else literal
     meant = os.path.expanduser(written)
     if meant != literal and os.path.isdir(literal):
-        raise ValueError(f"means {meant}, but the directory {literal!r} exists: move it there, or write ./{literal}")
+        raise ValueError(
+            f"means {meant}, but a directory with the literal name {literal!r} exists, and may hold data. "
+            f"Stop its node, and move that directory to {meant}"
+        )
+    if "\0" in meant:
+        raise ValueError("contains a zero byte, which no path may have")
     if meant.startswith("~") and not os.path.lexists(meant):
         raise ValueError("begins with ~, but that user has no home directory: write the whole path")
     if isinstance(value, str) and not os.path.lexists(meant):
@@ -89,8 +94,6 @@ def path(value: object) -> Path:
             raise ValueError(f"would be a path called {meant}: write {NONE} for no path, or ./{meant} if you mean it")
         if "://" in meant:
             raise ValueError("must be a path, not a URL")
-        if found := lookalike_in("".join(c for c in meant if not c.isprintable())):
-            raise ValueError(f"contains {found}: remove it")
     result = Path(meant)
     return result.absolute() if str(result).startswith("~") else result  # Path drops the ./ of ./~
 

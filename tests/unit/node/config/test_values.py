@@ -138,12 +138,19 @@ def test_a_tilde_is_the_home_directory(name: str) -> None:
     assert getattr(argument(name, Path("~/state")), name) == Path.home() / "state"
 
 
-@pytest.mark.parametrize("text", ["~/state", "state\r"])
+@pytest.mark.parametrize("text", ["~/state", "state\r", '"state"'])
 def test_a_directory_with_the_literal_name_is_never_left_behind(text: str) -> None:
     Path(text).mkdir(parents=True)
     for place in PLACES:
-        with pytest.raises(ConfigError, match="move it there"):
+        with pytest.raises(ConfigError, match="move that directory to"):
             place("data_dir", text)
+
+
+@pytest.mark.parametrize("text", ["$HOME/state", "None"])
+def test_a_directory_that_exists_keeps_its_odd_name(text: str) -> None:
+    Path(text).mkdir(parents=True)
+    for place in PLACES:
+        assert Path(place("data_dir", text).data_dir or "").samefile(text)
 
 
 def test_load_follows_the_variable_for_the_file() -> None:
@@ -167,7 +174,7 @@ def test_a_variable_that_is_nearly_ours_is_reported_and_ignored_as_in_the_releas
         load(environ={"BARREL_cookie": "x"})
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-be", "utf-32"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r", " \t\n\n"])
 def test_files_as_editors_save_them(encoding: str, end: str) -> None:
     def saved(*lines: str) -> Path:
