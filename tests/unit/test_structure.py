@@ -47,6 +47,8 @@ LAYERS = [
     {"support"},
 ]
 LAYER = {subpackage: layer for layer, subpackages in enumerate(LAYERS) for subpackage in subpackages}
+#: A migration belongs to the folder whose old data it reads.
+MIGRATIONS = {"entity_reminders": "entities", "postgres_place": "storage", "former_members": "membership"}
 PURE_TYPES = {"servers"}  # may import in a circle where only a type checker looks. So may the kernel of ``process``.
 #: ``Entity.node`` gives users the whole node, so its annotation has to look up.
 UPWARD_TYPES = {PACKAGE / "entities" / "entity.py"}
@@ -82,7 +84,10 @@ def file_of(module: str) -> Path | None:
 
 
 def subpackage_of(path: Path, package: Path = PACKAGE) -> str:
-    return path.relative_to(package).parts[0].removesuffix(".py")
+    folder = path.relative_to(package).parts[0].removesuffix(".py")
+    if folder == "migrations":
+        return "support" if path.stem == "__init__" else MIGRATIONS[path.stem]
+    return folder
 
 
 @pytest.mark.slow

@@ -37,6 +37,9 @@ class Disk(Protocol):
 
     def exists(self, name: str) -> bool: ...
 
+    def touch(self, name: str) -> None:
+        """Create an empty file, without waiting for the disk. Raises OSError."""
+
     def delete(self, name: str) -> bool:
         """Delete a store that is not open. Return whether there was one."""
 
@@ -80,6 +83,9 @@ class LocalDisk:
 
     def exists(self, name: str) -> bool:
         return self._is_distinct(name) and (self._directory / name).exists()
+
+    def touch(self, name: str) -> None:
+        (self._directory / name).touch(0o600)
 
     def delete(self, name: str) -> bool:
         return self._is_distinct(name) and delete_files(self._directory / name)

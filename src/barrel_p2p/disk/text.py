@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import json
-from io import BytesIO, TextIOWrapper
 import re
 import tomllib
 import unicodedata
+from io import BytesIO, TextIOWrapper
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,7 +18,7 @@ MAX_SECRET_FILE: Final = 4096  # bytes; several times the longest secret in the 
 
 
 def decode_text(data: bytes, path: Path) -> str:
-    """Decode UTF-8, UTF-16 or UTF-32, with or without a byte order mark. Line ends become ``\\n``. Raises ConfigError."""
+    """Decode UTF-8, UTF-16 or UTF-32, with or without a mark. Line ends become ``\\n``. Raises ConfigError."""
     try:
         return TextIOWrapper(BytesIO(data), json.detect_encoding(data)).read().lstrip(BOM)
     except UnicodeDecodeError as error:

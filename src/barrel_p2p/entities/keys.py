@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 from functools import lru_cache
-from hashlib import sha256
 from typing import Any, Final
 
 from barrel_p2p.cluster.placement import rendezvous
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, DecodeError
-from barrel_p2p.storage.contract import KIND, PARTS
+from barrel_p2p.storage.contract import PARTS
 from barrel_p2p.support.shown import printable, shown
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.former_keys import former_key, warn_of_changed_key
@@ -103,12 +102,6 @@ def next_owner(hosts: tuple[Atom, ...], part: int, owner: Atom) -> Atom:
 def probe_row(part: int) -> bytes:
     """A row of a partition that no key has."""
     return bytes((part,)) + b"probe"
-
-
-def ledger_kind(kind: str) -> str:
-    """The kind under which a named store has the reminders of a kind."""
-    name = f"barrel_reminders.{kind}"
-    return name if KIND.fullmatch(name) else f"barrel_reminders.{sha256(kind.encode()).hexdigest()}"
 
 
 def describe(kind: str, row: bytes) -> str:

@@ -23,6 +23,7 @@ from barrel_p2p.servers.streamed import STREAM
 from barrel_p2p.term.types import Atom, ImproperList, Pid, Reference
 
 ATOMIC: Final = Atom("$atomic")
+REMIND: Final = Atom("$barrel_p2p_reminder")  # {REMIND, Name} tells an entity that a reminder is due.
 
 
 class Call(Struct):

@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
@@ -31,6 +30,7 @@ from barrel_p2p.errors import ConfigError, EncodeError
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.instruments import CALLS, ENTITIES_WANTED, STUCK
 from barrel_p2p.metrics.instruments import ENTITIES as ENTITIES_RUNNING
+from barrel_p2p.migrations.entity_reminders import MakeMigration
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.registry.service import RegistryService
 from barrel_p2p.registry.state import ServiceChange
@@ -67,7 +67,7 @@ class EntitiesService(PeerListener, NodeService):
         membership: Membership,
         registry: RegistryService,
         stores: Stores,
-        reminders: RemindersService,
+        make_migration: MakeMigration,
     ) -> None:
         self._context = context
         self.name = context.name
@@ -77,7 +77,7 @@ class EntitiesService(PeerListener, NodeService):
         self.hosts: dict[str, HostDriver] = {}
         self._is_leaving = False
         self._stores = stores
-        self._reminders = reminders
+        self._make_migration = make_migration
         self._joining: dict[str, float] = {}  # These kinds may join at these times.
         self._joined: dict[str, None] = {}  # Other nodes know that these kinds run here.
         self._unready: dict[str, bool] = {}  # These kinds have not caught up. True: one may need states.
@@ -118,10 +118,10 @@ class EntitiesService(PeerListener, NodeService):
             raise ConfigError(f"{error}{options.origin('store', 'on_partition')}") from None
         send = partial(self.send, kind)
         probe = StoreProbe(self._registry, states, send)
-        host = HostDriver(server, options, states, self._reminders, self._router, probe, send)
+        host = HostDriver(server, options, states, self._make_migration, self._router, probe, send)
         self.hosts[kind] = host
         if may_remind(server):
-            host.table_reminders.start()
+            host.migration.start()
         needs_state = may_need_state(server) or has_atomic_methods(server)
         states.has_only_reminders = may_remind(server) and not needs_state
         self._unready[kind] = needs_state or may_remind(server)

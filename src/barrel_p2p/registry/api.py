@@ -190,6 +190,8 @@ class Registry:
             async for services in node.registry.watch("resize"):
                 workers = [service.pid for service in services]
         """
+        if callable(name):
+            raise TypeError("watch takes the name of a service. For the changes of all services, use subscribe()")
         return self._service.open_watch(copied(name))
 
     def subscribe(self, name: Any = None, *, pattern: str | None = None) -> None:

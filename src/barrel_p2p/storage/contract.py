@@ -101,6 +101,8 @@ class Identity:
     """Whether no key of the kind has been taken in this store."""
     is_foreign: bool = False
     """Whether the store's URL names another place first, and these tables were made from another URL."""
+    has_left_old_place: bool = False
+    """Whether the store's URL names another place first, which has no tables."""
 
 
 class IdentifiedStore(Store):
@@ -109,6 +111,9 @@ class IdentifiedStore(Store):
     @abstractmethod
     async def identify(self, kind: str) -> Identity:
         """Return the identity. The first call gives the store one."""
+
+    def leave_old_place(self) -> None:
+        """An earlier run has found ``Identity.has_left_old_place``, so the store needn't look there again."""
 
 
 def unavailable(text: str) -> StateUnavailable:

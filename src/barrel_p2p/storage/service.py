@@ -13,6 +13,8 @@ from collections.abc import AsyncGenerator, Collection
 from contextlib import closing
 from typing import Final
 
+from msgspec import Struct
+
 from barrel_p2p.disk.disk import Disk
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.store import Step
@@ -78,21 +80,32 @@ def is_marked(disk: Disk, kind: str) -> bool:
     return disk.exists(mark_name(kind))
 
 
-async def marked_identity(disk: Disk, kind: str) -> str | None:
-    """None: the mark is of 0.2.0, or its store has no identity, or it can't be read."""
+class Mark(Struct, frozen=True):
+    """What a host remembers of the named store of a kind.
+
+    Attributes:
+        identity: None: the mark is of 0.2.0, or its store has no identity, or it can't be read.
+        has_left_old_place: See ``migrations.postgres_place``.
+    """
+
+    identity: str | None = None
+    has_left_old_place: bool = False
+
+
+async def read_mark(disk: Disk, kind: str) -> Mark:
     try:
         with closing(disk.worker()) as worker:
             return await worker.run(_read, disk, kind)
     except (StoreError, ConfigError) as error:
         log.error("this node can't check that %r has the same store as before: %s", kind, error)
-        return None
+        return Mark()
 
 
-async def mark(disk: Disk, kind: str, identity: str | None) -> None:
+async def write_mark(disk: Disk, kind: str, mark: Mark) -> None:
     """A failure is only logged, because the host needs no disk for its work."""
     try:
         with closing(disk.worker()) as worker:
-            await worker.run(_write, disk, kind, identity)
+            await worker.run(_write, disk, kind, mark)
     except (StoreError, ConfigError) as error:
         log.error("this node won't notice if it starts without the store of %r: %s", kind, error)
 
@@ -101,16 +114,17 @@ def mark_name(kind: str) -> str:
     return f"entities/{kind}.store"
 
 
-def _read(disk: Disk, kind: str) -> str | None:
+def _read(disk: Disk, kind: str) -> Mark:
     with closing(disk.open(mark_name(kind), FORMAT)) as file:
         identity = file.get(b"identity")
-        return identity.decode() if identity else None
+        return Mark(identity.decode() if identity else None, has_left_old_place=file.get(b"place") == b"psql")
 
 
-def _write(disk: Disk, kind: str, identity: str | None) -> None:
+def _write(disk: Disk, kind: str, mark: Mark) -> None:
     with closing(disk.open(mark_name(kind), FORMAT)) as file:
         file.flush_each_write()
-        step = Step([(b"kind", kind.encode()), (b"identity", (identity or "").encode())])
+        place = b"psql" if mark.has_left_old_place else b""
+        step = Step([(b"kind", kind.encode()), (b"identity", (mark.identity or "").encode()), (b"place", place)])
         for _ in file.migrate([step]):
             pass
 

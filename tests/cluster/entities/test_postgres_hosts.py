@@ -6,6 +6,7 @@ from barrel_p2p import ConfigError, GenServer, call, entity
 from barrel_p2p.entities.record import store as store_module
 from barrel_p2p.storage.postgres import PostgresStore
 from harness.storage.postgres import USER, Postgres
+from harness.storage.relay import Relay
 from harness.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -124,3 +125,20 @@ async def test_misplaced_tables_serve_only_the_cluster_that_has_used_them(cluste
         new = await host("new", f"{url}?{parameter}")  # as in a container without a volume
         assert await call(entity("cart", "ann"), "jam", 30, node=new) == ["tea", "milk", "jam"]
         await new.stop()
+
+
+async def test_a_host_looks_at_the_old_place_of_its_url_only_once(cluster):
+    async def add(item):
+        node = await cluster.node("shop")
+        node.entities.register("cart", Cart, store=url)
+        items = await call(entity("cart", "ann"), item, 30, node=node)
+        await until(lambda: node.ready, 60)
+        await node.stop()
+        return items
+
+    with Postgres() as server:
+        database = server.new_database()
+        async with Relay(server.port) as old_place:
+            url = database.replace(f":{server.port}/", f":{old_place.port}/") + f"?port={server.port}"
+            assert await add("tea") == ["tea"]
+        assert await add("jam") == ["tea", "jam"]

@@ -12,6 +12,7 @@ from barrel_p2p import ConfigError, Node
 from barrel_p2p.auth.keys import TrustStore
 from barrel_p2p.membership.joining import machine
 from barrel_p2p.membership.joining.file import FILE, MembersFile
+from barrel_p2p.migrations.former_members import MARK
 from harness.internals import kernel_of
 from harness.waiting import until
 
@@ -101,9 +102,10 @@ async def test_a_seed_with_a_damaged_file_starts_alone(pod, tmp_path):
 
 
 async def upgrade_seed(pod, tmp_path, member):
-    """Leave the directory of a seed as 0.1.0 does: with the pin of its member, and without the file."""
+    """Leave the directory of a seed as 0.1.0 does: with the pin of its member, and without the file or its mark."""
     await join_and_stop_seed(pod, member)
-    (tmp_path / NAMES[0] / FILE).unlink()
+    for name in FILE, MARK:
+        (tmp_path / NAMES[0] / name).unlink()
 
 
 async def test_an_upgraded_seed_finds_the_node_of_a_pin_before_it_is_ready(pod, tmp_path):
@@ -148,3 +150,4 @@ async def test_a_pin_of_this_release_is_no_former_member(pod, tmp_path):
                 async with pod(name) as seed:
                     assert seed.ready
                     assert await seed.ping(other.name)
+                assert not (tmp_path / name / FILE).exists()

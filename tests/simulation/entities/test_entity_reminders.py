@@ -7,16 +7,13 @@ from dataclasses import dataclass
 
 import pytest
 
-from barrel_p2p import CallError, ConfigError, Entity, GenServer, NotInProcess, Refused, Stop, call, entity, method
-from barrel_p2p.cluster.reminders.copy import Copy
-from barrel_p2p.cluster.reminders.kinds import ENTITY
+from barrel_p2p import CallError, Entity, GenServer, NotInProcess, Refused, Stop, call, entity, method
 from barrel_p2p.entities.admin import listings
-from barrel_p2p.entities.keys import Key, ledger_kind
 from barrel_p2p.entities.reminders import alarms
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.storage.due import due_of
 from barrel_p2p.testing.world import World
-from harness.internals import kernel_of, service_behind
+from harness.internals import service_behind
 from harness.storage.bits import query
 from harness.storage.database import Database
 from harness.stories import story
@@ -363,71 +360,6 @@ async def test_a_host_holds_only_its_own_reminders_that_are_due_soon(world, sent
     assert [len(times) for times in held] == [20, 20] and not sent
     await asyncio.sleep(10)
     assert sorted(key for key, _, _ in sent) == list(range(600))
-
-
-async def set_in_table(node, store, key, name, seconds):
-    """Set a reminder as 0.2.0 does. ``tests/upgrade`` has the real releases."""
-    at_ms = kernel_of(node).wall_ms() + 1000 * seconds
-    if store is not None:
-        claim, _ = await store.take(ledger_kind("outbox"), Key(key).row())
-        await store.write(claim, kernel_of(node).codec.encode_stored((key, {name: at_ms})))
-    await service_behind(node.reminders).put((ENTITY + "outbox", key, name), at_ms, at_ms)
-
-
-@pytest.mark.slow
-@either_store
-@pytest.mark.parametrize("is_killed", [False, True])
-@story
-async def test_reminders_move_from_the_table_into_the_records(world, sent, make_store, is_killed):
-    store = make_store()
-    caller, _, third = await world.cluster(3, lambda node: node.entities.register(Outbox, store=store))
-    table = service_behind(caller.node.reminders).copy
-    await asyncio.sleep(20)
-    for key in range(40):
-        await caller.run(set_in_table, caller.node, store, key, "plain", key and 30 + key)
-    await caller.run(Outbox.ref(39).cancel, "plain")
-    await world.until(lambda: sent and len(table.entries()) < 35)
-    if is_killed:
-        third.kill()
-    await caller.run(Outbox.ref(38, timeout=30).cancel, "plain")
-    await world.until(lambda: not table.entries(), 20)
-    await asyncio.sleep(80)
-    assert sorted(key for key, _, _ in sent) == list(range(38))
-
-
-@story
-async def test_the_reminders_of_one_key_are_found_without_a_walk_through_the_table(world, sent, monkeypatch):
-    (host,) = await world.cluster(1, lambda node: node.entities.register(Outbox))
-    for key, name in [("ann", "mail"), ("ann", "cancelled"), ("ben", "other")]:
-        await host.run(set_in_table, host.node, None, key, name, 1000)
-    await host.run(Outbox.ref("ann").cancel, "cancelled")
-    for _ in range(2):  # The second time, the table comes from the disk.
-        with monkeypatch.context() as patch:
-            patch.delattr(Copy, "entries")
-            table = service_behind(host.node.entities).hosts["outbox"].table_reminders
-            assert list(await host.run(table.times, Key("ann"))) == ["mail"]
-        await asyncio.sleep(1)
-        host.kill()
-        await host.start()
-
-
-@story
-async def test_attributes_of_the_class_are_options(world):
-    class Vote(Entity):
-        kind = "vote"
-        always = ("main",)
-
-        async def init(self, key):
-            assert key in self.always
-
-    class Shop(Entity):
-        kind = "shop"
-        store = {}  # noqa: RUF012
-
-    host = await world.start("alone", lambda node: node.entities.register(Vote))
-    await world.until(lambda: host.node.entities.running(Vote) == ["main"])
-    with pytest.raises(ConfigError, match=r"Shop\.store is an option"):
-        await host.run(host.node.entities.register, Shop)
 
 
 async def test_an_entity_without_a_node_names_the_test_kit():

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from barrel_p2p.cluster.reminders.begun import BegunReminders
 from barrel_p2p.cluster.reminders.file import FILE, REMINDER_FORMAT, ReminderFile
-from barrel_p2p.cluster.reminders.kinds import ENTITY, check, token
+from barrel_p2p.cluster.reminders.kinds import check, token
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import ConfigError, MessageTooLarge, StoreError
@@ -71,6 +71,7 @@ class Copy(NodeService):
     Attributes:
         begun: The reminders that this node has lately begun to run, or whose functions it has seen finish.
         caught_up: Whether this copy has been equal to that of a neighbour since the start.
+        key_changed: Called with each key that is loaded or changed, and with whether it has a reminder.
         former_members: The nodes that had other copies when this node ran last.
     """
 
@@ -97,7 +98,7 @@ class Copy(NodeService):
         self._written_meanwhile = False  # and since the last comparison began
         # An entry stays until the next comparison.
         self._clients: dict[Atom, Span] = {}  # what the vector said of the clients among the neighbours
-        self._names: dict[Hashable, set[str]] = {}  # of the reminders of entities, by tag and key
+        self.key_changed: Callable[[Any, bool], None] = lambda key, is_live: None
         self._flushing: asyncio.Task[None] | None = None
         self._is_closed = self.is_replicated = self.caught_up = False
 
@@ -111,7 +112,7 @@ class Copy(NodeService):
             self._file = file
             async for entries in in_slices(self.entries(), INDEXED_AT_ONCE):
                 for entry in entries:
-                    self._index(entry.key, is_live=True)
+                    self.key_changed(entry.key, True)
         self.former_members = self._members = self._read_members()
 
     def attach(
@@ -129,16 +130,8 @@ class Copy(NodeService):
 
     def _changed(self, changes: Sequence[Change]) -> None:
         for change in changes:
-            self._index(change.key, is_live=change.new is not None and change.new.live)
+            self.key_changed(change.key, change.new is not None and change.new.live)
         self._notify(changes)
-
-    def _index(self, key: Any, *, is_live: bool) -> None:
-        match key:
-            case (str() as tag, term, str() as name) if tag.startswith(ENTITY):
-                names = self._names.pop(entity := term_key((tag, term)), set())
-                (names.add if is_live else names.discard)(name)
-                if names:
-                    self._names[entity] = names
 
     async def stop(self) -> None:
         if self._is_closed:
@@ -162,15 +155,6 @@ class Copy(NodeService):
     def entries(self) -> list[Entry]:
         """The live entries."""
         return list(self._state.map.view.values())
-
-    def names(self, tag: str, key: Any) -> list[str]:
-        """The names of the reminders that an entity has here."""
-        return sorted(self._names.get(term_key((tag, key)), ()))
-
-    def is_outdated(self, key: Any, number: int) -> bool:
-        """Whether the reminder with this token was removed or replaced. It may also be unknown here as yet."""
-        entry = self._state.map.entry(key)
-        return entry is not None and (token(entry) if entry.live else entry.stamp) > number
 
     # --- writes -------------------------------------------------------------------------------------------------------
 

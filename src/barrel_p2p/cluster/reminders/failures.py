@@ -7,7 +7,6 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from barrel_p2p.cluster.reminders.kinds import ENTITY
 from barrel_p2p.cluster.reminders.runs import Run
 from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.clock import Clock
@@ -32,7 +31,7 @@ class Failure(Struct):
 
 
 class Failures:
-    """Entities report their own reminders, so these are left out."""
+    """The reminders and schedules whose last run has failed."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -42,7 +41,7 @@ class Failures:
         """``why`` is the exception or the exit reason of a run that has failed, or else None."""
         earlier = self._failures.pop(run.job.index, None)
         now = self._clock.now()
-        if why is None or run.job.kind.startswith(ENTITY):
+        if why is None:
             return
         detail = shown(why, MAX_TEXT) if isinstance(why, BaseException) else reason_text(why, MAX_TEXT)
         until = now + run.backoff_s + OVERDUE_S

@@ -136,6 +136,11 @@ class Runner(Driver):
         old, self._old = self._old, {}
         self._update_soon(old.values())
 
+    def holds_back(self, index: Hashable) -> bool:
+        """Whether a reminder is from before the start of this node, and waits for ``release_old``."""
+        entry = self._copy.find(index)
+        return entry is not None and self._is_old(entry)
+
     def withdraw(self) -> None:
         """Begin no more runs of any kind."""
         for kind in self._work:
@@ -144,15 +149,9 @@ class Runner(Driver):
     async def finish(self) -> None:
         """Begin no more calls of the user's functions, and let the running ones finish."""
         self._draining = True
-        for kind, work in self._work.items():
-            if work.waits_at_stop:
-                self._registry.unregister(_offer(kind))
-
-        def busy() -> list[_Attempt]:
-            return [each for each in self._attempts.values() if self._work[each.run.job.kind].waits_at_stop]
-
-        await wait_until(lambda: not busy(), self._attempt_ended, FINISH_S)
-        for attempt in busy():
+        self.withdraw()
+        await wait_until(lambda: not self._attempts, self._attempt_ended, FINISH_S)
+        for attempt in self._attempts.values():
             text = "%s is interrupted, because this node stops and has waited %g s for it. It will run again"
             log.warning(text, attempt.call.title, FINISH_S)
 

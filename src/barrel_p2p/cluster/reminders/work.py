@@ -43,13 +43,7 @@ class Call(Struct, frozen=True):
 
 
 class Work(ABC):
-    """The work for one kind.
-
-    Attributes:
-        waits_at_stop: Whether a node that stops lets the function finish.
-    """
-
-    waits_at_stop = True
+    """The work for one kind."""
 
     def __init__(self, copy: Copy, kind: str) -> None:
         self._context = copy.context

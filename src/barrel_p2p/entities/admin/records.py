@@ -41,7 +41,7 @@ async def rows_with_states(host: HostDriver) -> AsyncGenerator[bytes, None]:
 async def reminders(host: HostDriver, *, also_of_records: bool) -> AsyncGenerator[wire.Reminder, None]:
     """Yield reminders as a backup without records has them, without their payloads."""
     encode = host.context.codec.encode_stored
-    async for key, name, at_ms in host.table_reminders.all():
+    async for key, name, at_ms in host.migration.all():
         yield wire.Reminder(Key(key).row(), encode(key), name, at_ms)
     if also_of_records and await host.states.layout.look():
         async with _items(host) as items:
@@ -66,7 +66,7 @@ async def read(host: HostDriver, row: bytes) -> bytes:
 
 async def times(host: HostDriver, key: Key) -> dict[str, int]:
     """The names of a key's reminders, with their times in milliseconds."""
-    earlier = await host.table_reminders.times(key)
+    earlier = await host.migration.times(key)
     record = decode(await read(host, key.row()))
     return earlier | {name: reminder.at_ms for name, reminder in record.reminders.items()}
 

@@ -185,7 +185,7 @@ class StateAdmin(NodeService):
             has_twin = await _adopt_before_deletion(host.states, key)
             change = records.deleting(removes_reminders=request.removes_reminders, has_twin=has_twin)
         if request.removes_reminders:
-            await host.table_reminders.cancel_all(key)
+            await host.migration.cancel_all(key)
         return await self._change(host, row, change, overwrites=overwrites)
 
     async def _release(self, host: HostDriver, request: wire.Release) -> None:

@@ -23,8 +23,7 @@ from typing import Any, Final, Protocol
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.running import EntityProcess
 from barrel_p2p.entities.hosting import events
-from barrel_p2p.entities.reminders.migrate import REMIND
-from barrel_p2p.entities.request import call_in
+from barrel_p2p.entities.request import REMIND, call_in
 from barrel_p2p.entities.routing.probes import PROBE
 from barrel_p2p.process.api import receive
 from barrel_p2p.process.call import is_cast

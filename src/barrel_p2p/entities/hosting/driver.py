@@ -11,7 +11,6 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.holds import Holds
 from barrel_p2p.entities.atomic.host import AtomicMethods
@@ -31,13 +30,13 @@ from barrel_p2p.entities.record.schema import declared_key, has_atomic_methods, 
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.record.waits import StoreWaits
 from barrel_p2p.entities.reminders.alarms import Alarms
-from barrel_p2p.entities.reminders.migrate import TableReminders
 from barrel_p2p.entities.reminders.own import OwnReminders, may_remind
 from barrel_p2p.entities.routing.probes import Pongs
 from barrel_p2p.entities.routing.router import Router
 from barrel_p2p.entities.routing.routes import Moved
 from barrel_p2p.entities.wire import OVERLOADED, SendTo
 from barrel_p2p.errors import DecodeError, StateUnavailable
+from barrel_p2p.migrations.entity_reminders import MakeMigration
 from barrel_p2p.process.isolation import Isolation
 from barrel_p2p.process.reasons import KILL
 from barrel_p2p.servers.gen_server import GenServer
@@ -80,7 +79,7 @@ class HostDriver(Driver):
         make: Callable[[], GenServer],
         options: KindOptions,
         states: StateStore,
-        reminders: RemindersService,
+        make_migration: MakeMigration,
         router: Router,
         store_probe: StoreProbe,
         send: Callable[[Atom, Any], None],
@@ -105,10 +104,10 @@ class HostDriver(Driver):
         self._entities: dict[Hashable, EntityLoop] = {}
         self._entity_ended = asyncio.Event()
         self.states = states
-        self.table_reminders = TableReminders(reminders, states, machine.views, self.edit)
+        self.migration = make_migration(states, machine.views, self.edit)
         self.acks = AckReceiver(context, self._entities, self.edit, send)
         self.holds = Holds(context, router.acks, self.edit)
-        self.reminders = OwnReminders(states, self.table_reminders, self.health, self.holds)
+        self.reminders = OwnReminders(states, self.migration, self.health, self.holds)
         self.atomic = AtomicMethods(context, self.holds)
         self.alarms = Alarms(states, machine.views, self.edit, self.holds, self.health.reminder_done)
         states.due_changed = self.alarms.written
@@ -139,7 +138,7 @@ class HostDriver(Driver):
         await self.alarms.close()
         await self.holds.close()
         await self.acks.close()
-        await self.table_reminders.close()
+        await self.migration.close()
 
     def tell(self, event: events.Event) -> None:
         super().tell(event)

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from barrel_p2p import storage
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.entities.keys import describe, ledger_kind, probe_row
+from barrel_p2p.entities.keys import describe, probe_row
 from barrel_p2p.entities.options import KindOptions
 from barrel_p2p.entities.record.layout import Layout
 from barrel_p2p.entities.record.store_check import RETRY_S as RETRY_S
@@ -22,7 +22,7 @@ from barrel_p2p.storage.contract import Store, unavailable
 from barrel_p2p.storage.due import DueIndex
 from barrel_p2p.storage.embedded.due import ReplicaIndexes
 from barrel_p2p.storage.embedded.kind import KindStore
-from barrel_p2p.storage.service import Stores, mark, refuse_marked
+from barrel_p2p.storage.service import Stores, refuse_marked, write_mark
 from barrel_p2p.support.repeat_log import OnceLog
 from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.term.types import Atom
@@ -81,10 +81,12 @@ class StateStore:
         self.layout = Layout(context, kind, self.checked_store, self.has_saved)
         self.layout.on_records.append(settings_changed)
         self.index: DueIndex | None = None
+        self._database: storage.PostgresStore | None = None
         self.due_changed: Callable[[bytes, int | None], None] = lambda row, due_ms: None
         if store is not None and isinstance(store, storage.PostgresStore):
             self.index = store.due_index()
-            self._tasks.start(self._collect(store))
+            self._database = store
+            self._tasks.start(self._collect_regularly())
         if store is None:
             refuse_marked(context.disk, kind)
             self.embedded = stores.embedded.open(
@@ -113,19 +115,22 @@ class StateStore:
             await self.context.sleep(RETRY_S)
         await self._agreed.wait()
         if not check.is_remembered:
-            await mark(self.context.disk, self.kind, check.identity)
+            await write_mark(self.context.disk, self.kind, check.mark)
         self._is_in_use = True
         self.context.runtime.may_be_ready.set()
 
-    async def _collect(self, store: storage.PostgresStore) -> None:
-        """Remove the rows of deleted keys. The row of the probe stays, as the evidence that the kind is in use here."""
+    async def _collect_regularly(self) -> None:
         await self.context.sleep(FIRST_COLLECTION_S)
         while True:
             if self._collects and self.is_ready():
                 with suppress(StateUnavailable):  # the store logs its outages
-                    for kind in self.kind, ledger_kind(self.kind):
-                        await store.collect(kind, keep=probe_row(0))
+                    await self.collect(self.kind)
             await self.context.sleep(COLLECTION_S)
+
+    async def collect(self, kind: str) -> None:
+        """Remove the rows of deleted keys. The row of the probe stays, as the evidence that the kind is in use here."""
+        if self._database is not None:
+            await self._database.collect(kind, keep=probe_row(0))
 
     async def answers(self, part: int, timeout: float | None) -> bool:
         """Whether the store serves a partition. If it doesn't, ``unavailable_reason`` has the reason."""

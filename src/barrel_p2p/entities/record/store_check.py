@@ -20,7 +20,7 @@ from barrel_p2p.errors import StateUnavailable, StoreError
 from barrel_p2p.storage import listing
 from barrel_p2p.storage.contract import ONE_PLACE, Claim, IdentifiedStore, Identity, Store, unavailable
 from barrel_p2p.storage.embedded.driver import file_name
-from barrel_p2p.storage.service import is_marked, keys_on_disk, mark_name, marked_identity
+from barrel_p2p.storage.service import Mark, is_marked, keys_on_disk, mark_name, read_mark
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom
@@ -51,7 +51,8 @@ class StoreCheck:
 
     Attributes:
         identity: That of the store in which this host expects the states, or None.
-        is_remembered: The mark has this identity already.
+        mark: What the mark must say once the store has passed.
+        is_remembered: The mark says that already.
         for_entities: The store, with all checks.
         for_operators: The store, even while it lacks states. A restore goes there.
 
@@ -59,7 +60,9 @@ class StoreCheck:
         ConfigError: A later release made the mark.
     """
 
-    def __init__(self, context: ServiceContext, kind: str, store: Store, changed: Callable[[], None], origin: str) -> None:
+    def __init__(
+        self, context: ServiceContext, kind: str, store: Store, changed: Callable[[], None], origin: str
+    ) -> None:
         self._context = context
         self._kind = kind
         self._store = store
@@ -79,6 +82,7 @@ class StoreCheck:
         self._change = asyncio.Event()
         self._timers = Timers(context)
         self.identity: str | None = None
+        self.mark = Mark()
         self.is_remembered = False
         self.for_entities: Store = _Gated(store, self._admit_entity, self._may_start)
         self.for_operators: Store = _Gated(store, self._admit_operator, self._may_start)
@@ -100,12 +104,16 @@ class StoreCheck:
 
     async def run(self) -> None:
         """Return when the store has passed. A store that contradicts the mark never does."""
-        remembered = await marked_identity(self._context.disk, self._kind) if self._was_marked else None
+        old_mark = await read_mark(self._context.disk, self._kind) if self._was_marked else Mark()
+        if old_mark.has_left_old_place and isinstance(self._store, IdentifiedStore):
+            self._store.leave_old_place()
+        remembered = old_mark.identity
         if remembered is not None:
             self._announce(remembered, SETTLED)
         found = await self._retry(self._identify)
         identity = None if found is None else found.id
-        self.is_remembered = self._was_marked and identity == remembered
+        self.mark = Mark(identity, has_left_old_place=found is not None and found.has_left_old_place)
+        self.is_remembered = self._was_marked and self.mark == old_mark
         # A host of 0.2.0 has left the row of its probe in the store before it wrote its mark.
         is_other = identity != remembered if remembered else self._was_marked and found is not None and found.is_unused
         if is_other:
@@ -247,13 +255,10 @@ class StoreCheck:
     def _may_start(self) -> bool:
         return self._is_open and self.reason() is None
 
-    async def _admit_entity(self, kind: str) -> None:
-        if kind != self._kind:  # the rows of reminders, which a restore writes too
-            await self._admit_operator(kind)
-        else:
-            await self._until(self._may_start)
+    async def _admit_entity(self) -> None:
+        await self._until(self._may_start)
 
-    async def _admit_operator(self, _kind: str) -> None:
+    async def _admit_operator(self) -> None:
         await self._until(lambda: self._is_identified and self._conflict is None)
 
     async def _until(self, is_admitted: Callable[[], bool]) -> None:
@@ -264,13 +269,13 @@ class StoreCheck:
 class _Gated(Store):
     """A store whose requests first await ``admit``. A claim is the proof of an earlier admission."""
 
-    def __init__(self, store: Store, admit: Callable[[str], Awaitable[None]], is_open: Callable[[], bool]) -> None:
+    def __init__(self, store: Store, admit: Callable[[], Awaitable[None]], is_open: Callable[[], bool]) -> None:
         self._store = store
         self._admit = admit
         self._is_open = is_open
 
     async def take(self, kind: str, key: bytes) -> tuple[Claim, bytes | None]:
-        await self._admit(kind)
+        await self._admit()
         return await self._store.take(kind, key)
 
     async def write(self, claim: Claim, state: bytes) -> None:
@@ -283,11 +288,11 @@ class _Gated(Store):
         return await self._store.holds(claim)
 
     async def read(self, kind: str, key: bytes) -> bytes | None:
-        await self._admit(kind)
+        await self._admit()
         return await self._store.read(kind, key)
 
     async def keys(self, kind: str) -> AsyncIterator[bytes]:
-        await self._admit(kind)
+        await self._admit()
         async with aclosing(listing.keys(self._store, kind)) as keys:
             async for key in keys:
                 yield key

@@ -26,7 +26,7 @@ from barrel_p2p.entities.keys import Key, describe, term_of
 from barrel_p2p.entities.record import record as records
 from barrel_p2p.entities.record.record import Edit, Record, Reminder
 from barrel_p2p.entities.record.store import StateStore
-from barrel_p2p.entities.reminders.migrate import REMIND
+from barrel_p2p.entities.request import REMIND
 from barrel_p2p.errors import CallError, StaleEpoch, StateUnavailable
 from barrel_p2p.process.call import GEN_CALL, gen_call
 from barrel_p2p.process.names import entity

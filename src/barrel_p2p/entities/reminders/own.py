@@ -19,20 +19,22 @@ from barrel_p2p.entities.keys import Key, stored_key
 from barrel_p2p.entities.record.record import Record, Reminder
 from barrel_p2p.entities.record.schema import parameter_converter, takes
 from barrel_p2p.entities.record.store import StateStore
-from barrel_p2p.entities.reminders.migrate import DONE, REMIND, TableReminders
+from barrel_p2p.entities.request import REMIND
 from barrel_p2p.errors import BarrelError, Refused
+from barrel_p2p.migrations.entity_reminders import ReminderMigration
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.servers.results import Stop
 from barrel_p2p.term import stored
 from barrel_p2p.term.types import Atom
 
+DONE: Final = Atom("$barrel_p2p_reminded")
 MAX_NAME: Final = 200  # The longest name of a reminder, in characters.
 SKEW_MS: Final = 5000  # The tolerated clock skew of the node that wakes an entity.
 
 
 def is_reminder(request: Any) -> bool:
-    """Whether a request is ``{REMIND, Name}``, or that of a reminder in the cluster's table."""
-    return type(request) is tuple and len(request) in (2, 4) and type(request[0]) is Atom and request[0] == REMIND
+    """Whether a request has the tag of ``{REMIND, Name}``. No such request is for the program's ``handle_call``."""
+    return type(request) is tuple and len(request) >= 2 and type(request[0]) is Atom and request[0] == REMIND
 
 
 def may_remind(make: Callable[[], GenServer]) -> bool:
@@ -52,9 +54,9 @@ class Health(Protocol):
 class OwnReminders:
     """The reminders of the entities of one kind, on one host."""
 
-    def __init__(self, states: StateStore, table: TableReminders, health: Health, holds: Holds) -> None:
+    def __init__(self, states: StateStore, migration: ReminderMigration, health: Health, holds: Holds) -> None:
         self._context = states.context
-        self._table = table
+        self._migration = migration
         self._health = health
         self._holds = holds
         # These reminders of ``init`` wait for a due one of their name, each with its seconds and payload.
@@ -91,14 +93,16 @@ class OwnReminders:
         await entity.change(lambda record: record.with_reminder(key, name, reminder))
 
     async def _is_due(self, entity: EntityProcess, name: str) -> bool:
-        await self._table.move(entity.key, name, entity.write)
+        if self._migration.is_pending:
+            await self._migration.move(entity.key, name, entity.write)
         reminder = (await entity.record()).reminders.get(name)
         return reminder is not None and reminder.released().at_ms <= self._context.calendar.wall_ms() + SKEW_MS
 
     async def cancel(self, entity: EntityProcess, name: Any) -> None:
         name = _checked(name)
         self._postponed.get(entity, {}).pop(name, None)
-        await self._table.move(entity.key, name, entity.write)
+        if self._migration.is_pending:
+            await self._migration.move(entity.key, name, entity.write)
         await entity.change(lambda record: record.without_reminder(name))
         self._health.reminder_done(entity.key, name)
 
@@ -107,12 +111,9 @@ class OwnReminders:
     async def handle(self, entity: EntityProcess, request: tuple[Any, ...]) -> Any:
         """Answer the call that says that a reminder is due."""
         name = request[1]
-        if not isinstance(name, str) or not all(type(number) is int for number in request[2:]):
+        if len(request) != 2 or not isinstance(name, str):
             return Refused("this is not a reminder")
         try:
-            if len(request) == 4:
-                await self._table.move_due(entity.key, request, entity.write)
-                return DONE
             result = await self._run_if_due(entity, name)
         except BarrelError as error:  # of the store or the payload; the entity can go on
             self._health.reminder_failed(entity.key, name, error, has_trace=False)
@@ -124,7 +125,8 @@ class OwnReminders:
         return Stop(result.reason, DONE) if isinstance(result, Stop) else DONE
 
     async def _run_if_due(self, entity: EntityProcess, name: str) -> Any:
-        await self._table.move(entity.key, name, entity.write)
+        if self._migration.is_pending:
+            await self._migration.move(entity.key, name, entity.write)
         reminder = (await entity.record(max_age_s=0)).reminders.get(name)
         if reminder is None or reminder.at_ms > self._context.calendar.wall_ms():
             if not entity.lease.is_stored:  # the store would go on finding the reminder

@@ -26,7 +26,7 @@ class FormerMember(Struct, frozen=True):
 class Started(Struct, frozen=True):
     """The node is up. This is the first event.
 
-    ``pinned`` are the former peers of a seed whose last run kept no members. It waits ``wait`` seconds for one of them.
+    ``pinned`` are the former peers of a seed that knows only their names. It waits ``wait`` seconds for one of them.
     """
 
     former: tuple[FormerMember, ...] = ()

@@ -23,7 +23,7 @@ that a name has no records holds nobody up.
 A *seed* has no contact but itself. It remembers its latest neighbours, and looks for them after a restart. It waits
 for one dial of each, whatever the outcome: nobody else could begin the cluster.
 
-Release 0.1.0 remembered nobody, so an upgraded seed has only the names of its pins. Their ports may be guesses, and a
+A seed may know its former members only by its pins (see ``migrations.former_members``). Their ports are guesses, so a
 failed dial proves nothing. The seed therefore waits, for a limited time, until one of them is a member: either a dial
 succeeds, or that node tries its contact again.
 """

@@ -13,7 +13,7 @@ from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.membership.joining import events
-from barrel_p2p.membership.joining.file import FILE, MembersFile
+from barrel_p2p.membership.joining.file import MembersFile, Remembered
 from barrel_p2p.membership.joining.isolation import ClientIsolation
 from barrel_p2p.membership.joining.machine import GRACE, Joining, is_seed
 from barrel_p2p.membership.joining.redials import Redials
@@ -26,13 +26,12 @@ from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.support.waiting import wait_until
-from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.membership")
 
-#: How long an upgraded seed waits for a former peer, in units of ``contact_retry_ms``. A node of 0.1.0 tries its
-#: contacts again after at most 15 of them.
+#: How long a seed waits for a guessed member, in units of ``contact_retry_ms``. A member tries its contacts again
+#: after at most 15 of them.
 RETRIES_AWAITED: Final = 16
 MAX_WAIT: Final = 80.0  # The upper limit of that wait, in seconds.
 SETTLE_S: Final = 2 * GRACE  # a node whose contacts answer is ready by then
@@ -41,14 +40,11 @@ SETTLE_S: Final = 2 * GRACE  # a node whose contacts answer is ready by then
 class JoiningService(Driver, PeerListener, NodeService):
     """Finds the whole cluster of a node that starts. A client needs only one contact, and remembers nobody.
 
-    Args:
-        has_run: A node has used the data directory before. Else its pins were put there in advance.
-
     Raises:
         ConfigError: A later release made the file of former members.
     """
 
-    def __init__(self, kernel: Kernel, overlay: Overlay, membership: Membership, *, has_run: bool) -> None:
+    def __init__(self, kernel: Kernel, overlay: Overlay, membership: Membership) -> None:
         self._is_client = kernel.is_client
         contacts = () if self._is_client else kernel.options.contact_nodes
         self._machine = Joining(kernel.name, contacts, rng=kernel.rng)
@@ -59,9 +55,7 @@ class JoiningService(Driver, PeerListener, NodeService):
         self.redials = Redials(kernel, overlay, membership)
         self.isolation = ClientIsolation(kernel, overlay, SETTLE_S)
         self._file = MembersFile(kernel.disk)
-        self._former = self._file.load() if is_seed(kernel.name, contacts) else ()
-        is_upgraded = is_seed(kernel.name, contacts) and self._file.is_missing and has_run
-        self._pinned = self._pins() if is_upgraded else ()
+        self._remembered = self._file.load() if is_seed(kernel.name, contacts) else Remembered()
         self._to_save: tuple[events.FormerMember, ...] | None = None
         self._saving: asyncio.Task[None] | None = None
         self._progress = asyncio.Event()
@@ -70,11 +64,10 @@ class JoiningService(Driver, PeerListener, NodeService):
 
     def start(self) -> None:
         wait = min(RETRIES_AWAITED * self._kernel.options.contact_retry_ms / 1000, MAX_WAIT)
-        if self._pinned:
-            text = "%s has pins but no %s, so it isn't ready until it finds a former peer, such as %s, or for %.0f s"
-            log.warning(text, self._kernel.name, FILE, self._pinned[0], wait)
-        self.tell(events.Started(self._former, self._pinned, wait))
-        self._note_pins()
+        if guessed := self._remembered.guessed:
+            text = "%s has only pins, so it isn't ready until it finds a former peer, such as %s, or for %.0f s"
+            log.warning(text, self._kernel.name, guessed[0], wait)
+        self.tell(events.Started(self._remembered.former, guessed, wait))
         if not self._is_client:
             self._kernel.listen(self)
             self._overlay.listen(self._view_changed)
@@ -88,7 +81,6 @@ class JoiningService(Driver, PeerListener, NodeService):
         self.redials.stop()
         if (former := self._machine.unsaved) is not None:
             self._save(former)
-        self._note_pins()
         if self._saving is not None:
             await self._saving
 
@@ -159,7 +151,6 @@ class JoiningService(Driver, PeerListener, NodeService):
 
     def peer_up(self, channel: Channel) -> None:
         self.tell(events.Answered(channel.name))
-        self._note_pins()
 
     def peer_unreachable(self, peer: Atom) -> None:
         failure = self._membership.table[peer].dial_failure
@@ -221,18 +212,6 @@ class JoiningService(Driver, PeerListener, NodeService):
                 for watcher in self.on_ready:
                     watcher()
 
-    def _pins(self) -> tuple[str, ...]:
-        """The nodes with a pin that can be members. There are no pins over TCP."""
-        keys = self._kernel.carrier.keys
-        if keys is None or self._is_client:
-            return ()
-        return tuple(str(peer) for peer in keys.pins if peer != self._kernel.name and not has_ephemeral_name(peer))
-
-    def _note_pins(self) -> None:
-        """Create the file with the first pin. Else the next start would take each peer for a former member."""
-        if self._file.is_missing and self._saving is None and not self._pinned and self._pins():
-            self._save(())
-
     def _save(self, former: tuple[events.FormerMember, ...]) -> None:
         self._to_save = former
         if self._saving is None or self._saving.done():
@@ -241,5 +220,4 @@ class JoiningService(Driver, PeerListener, NodeService):
     async def _write(self) -> None:
         while (former := self._to_save) is not None:
             self._to_save = None
-            # Each past member has left a pin, so look at them only if the file would otherwise be deleted.
-            await self._file.save(former, has_pins=not former and bool(self._pins()))
+            await self._file.save(former)

@@ -68,9 +68,9 @@ class Address:
         self._read(url)
 
     @property
-    def differs_from_psql(self) -> bool:
-        """Whether this is asyncpg's own reading of the URL. Releases up to 0.3.0 have made their tables there."""
-        return self._for_psql is not None
+    def psql_reads_alike(self) -> bool:
+        """Whether asyncpg connects to the same place as psql."""
+        return self._for_psql is None
 
     def follow_psql(self) -> None:
         assert self._for_psql is not None

@@ -43,9 +43,9 @@ class Request(Struct, eq=False):
 class Batches:
     """Queues requests, and repeats them until they succeed or their callers stop waiting."""
 
-    def __init__(self, address: Address) -> None:
+    def __init__(self, address: Address, session: Session) -> None:
         self._address = address
-        self._session = Session(address)
+        self._session = session
         self._queues: defaultdict[str, deque[Request]] = defaultdict(deque)
         self._waiting: set[Request] = set()
         self._worker: asyncio.Task[None] | None = None

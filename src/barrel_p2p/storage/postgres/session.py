@@ -34,7 +34,6 @@ SLOWEST_ANSWER_S: Final = 12.0  # for the attempt after a timeout, because the d
 _BUSY: Final = ("55P03", "40")  # a lock timeout; a deadlock with another program
 # Errors of the connection, the rights, the tables or the server's resources. Any other error may be that of one row.
 _GENERAL: Final = ("08", "0A", "25", "26", "28", "3D", "3F", "42", "53", "55", "57", "58")
-_NO_ENTRY: Final = ("28", "3D", "42501")  # The server has no such login or database.
 
 
 class Outage(Struct, frozen=True):
@@ -64,10 +63,6 @@ class _Server(Struct, frozen=True):
 
 class _Unusable(Exception):
     """The server or its tables are not those that the store needs."""
-
-
-class _NoTables(Exception):
-    """No earlier release has used asyncpg's own reading of the URL."""
 
 
 class Session:
@@ -113,14 +108,12 @@ class Session:
             self._address.rotate()
             return self._give_up(f"it accepted no connection within {limit:g} s")
         except Exception as error:  # the driver raises many kinds, of sockets, TLS and its parser
-            is_unused = isinstance(error, _NoTables) or _sqlstate(error).startswith(_NO_ENTRY)
-            if is_unused and self._address.differs_from_psql and not self._seen_tables:
-                self.close()
-                self._address.follow_psql()
-                return await self.open()
-            self._address.rotate()
-            return self._give_up(self._address.describe(error))
+            return await self._failed_to_open(error)
         return None
+
+    async def _failed_to_open(self, error: Exception) -> Outage | None:
+        self._address.rotate()
+        return self._give_up(self._address.describe(error))
 
     async def fetch(self, statement: str, arguments: Iterable[object]) -> list[Any] | Outage | Refusal:
         """Run a statement in a transaction of its own. Call ``open`` first."""
@@ -182,8 +175,6 @@ class Session:
     async def _create_tables(self, connection: Any) -> None:
         if self._seen_tables:  # new tables would say of every key that it has no state
             raise _Unusable("its tables have disappeared. Restore them, or restart the node to begin with none")
-        if self._address.differs_from_psql:
-            raise _NoTables
         asyncpg = self._driver
         lost_race = (asyncpg.UniqueViolationError, asyncpg.DuplicateTableError, asyncpg.DuplicateObjectError)
         try:
@@ -209,7 +200,7 @@ class Session:
     def _review_setup(self, server: _Server) -> None:
         if not server.flushes:
             log.warning("%s runs with fsync=off. A power failure can lose saved states.", self._address)
-        if server.has_tables and (self._address.differs_from_psql or not server.has_tables_in_first_schema):
+        if server.has_tables and not (self._address.psql_reads_alike and server.has_tables_in_first_schema):
             self._address.is_foreign = server.has_comment
             log.warning(
                 "%s: the store uses existing tables, but psql would make them elsewhere. %s.", self._address, ONE_PLACE
@@ -232,7 +223,7 @@ class Session:
 
     def _classify(self, error: Exception) -> Outage | Refusal:
         text = self._address.describe(error)
-        code = _sqlstate(error)
+        code = sqlstate(error)
         if code and not self._connection.is_closed():
             if code.startswith(_BUSY):
                 return Refusal(text, is_retryable=True)
@@ -243,10 +234,8 @@ class Session:
 
     def _give_up(self, text: str, *, in_doubt: bool = False) -> Outage:
         self.close()
-        if self._address.differs_from_psql:
-            text += f". The parameters of the URL name another place, but this one may have the states. {ONE_PLACE}"
         return Outage(text, in_doubt)
 
 
-def _sqlstate(error: Exception) -> str:
+def sqlstate(error: Exception) -> str:
     return getattr(error, "sqlstate", None) or ""

@@ -13,10 +13,12 @@ from typing import Any, Final
 from msgspec import Struct
 
 from barrel_p2p.errors import ConfigError, StaleEpoch
+from barrel_p2p.migrations.postgres_place import SessionAtOldPlace
 from barrel_p2p.storage.contract import Claim, IdentifiedStore, Identity, unavailable
 from barrel_p2p.storage.postgres import due, sql
 from barrel_p2p.storage.postgres.address import Address, fault_of
 from barrel_p2p.storage.postgres.batches import UNKNOWN_FATE, Batches, Request
+from barrel_p2p.storage.postgres.session import Session
 
 log = logging.getLogger("barrel_p2p.storage")
 
@@ -57,7 +59,8 @@ class PostgresStore(IdentifiedStore):
         if address is None:
             raise ConfigError(f"the URL of the PostgreSQL store {fault}")
         self._address = address
-        self._batches = Batches(address)
+        self._session = Session(address) if address.psql_reads_alike else SessionAtOldPlace(address)
+        self._batches = Batches(address, self._session)
         self._tags = itertools.count()
 
     async def take(self, kind: str, key: bytes) -> tuple[Claim, bytes | None]:
@@ -111,7 +114,13 @@ class PostgresStore(IdentifiedStore):
         proposed = secrets.token_hex(16).encode()
         request = Request(sql.IDENTIFY, (next(self._tags), proposed, kind), sql.IDENTITY_ROW)
         (found,) = await self._batches.ask(request, _deadline())
-        return Identity(found["state"].decode(), found["is_unused"], self._address.is_foreign)
+        has_left = isinstance(self._session, SessionAtOldPlace) and self._address.psql_reads_alike
+        return Identity(found["state"].decode(), found["is_unused"], self._address.is_foreign, has_left)
+
+    def leave_old_place(self) -> None:
+        """Internal to the library."""
+        if isinstance(self._session, SessionAtOldPlace):
+            self._session.leave()
 
     async def collect(self, kind: str, keep: bytes) -> None:
         """Delete the rows of a kind that have no state, except that of the key ``keep``. Hosts do this regularly."""

@@ -156,6 +156,9 @@ class SimulatedDisk(Checkpoints):
     def exists(self, name: str) -> bool:
         return name in self._drive.cached
 
+    def touch(self, name: str) -> None:
+        self._drive.cached.setdefault(name, b"")
+
     def delete(self, name: str) -> bool:
         self._drive.flushed.pop(name, None)
         return self._drive.cached.pop(name, None) is not None

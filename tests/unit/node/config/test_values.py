@@ -108,7 +108,6 @@ def test_texts_for_booleans(place: Place) -> None:
         ("lease_ms", "10s", "must be a whole number, not '10s'"),
         ("data_dir", "$HOME/state", "contains a variable"),
         ("data_dir", "~no-such-user/state", "no home directory"),
-        ("data_dir", "state\u200b", "zero width space"),
         ("cluster_secret", "None", "must have 32"),
         ("entity_store", "None", "must be a URL"),
     ],
