@@ -256,6 +256,23 @@ async def test_a_child_that_is_added_again_replaces_its_middleware(cluster, kind
             assert await middleware_of_a_call(runs) == [label]
 
 
+async def test_only_init_replaces_middleware_and_only_that_of_init(cluster):
+    class Rules(Plugin):
+        async def handle_call(self, label, from_):
+            add_middleware(node, runs, label)
+
+    node = await cluster.node("alice")
+    runs = []
+    async with node.process():
+        supervisor = await Supervisor.start_link()
+        for run in 1, 2:
+            rules = await Supervisor.start_child(supervisor, ChildSpec("x", (Rules, (node, runs, f"init {run}"))))
+            await call(rules, f"rule {run}", None)
+            await Supervisor.terminate_child(supervisor, "x")
+            await Supervisor.delete_child(supervisor, "x")
+        assert await middleware_of_a_call(runs) == ["init 2", "rule 1", "rule 2"]
+
+
 async def test_a_deleted_child_may_return_with_other_arguments(cluster):
     node = await cluster.node("alice")
     runs = []

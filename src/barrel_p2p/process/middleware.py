@@ -78,10 +78,10 @@ class MiddlewareChain:
 
 
 def _origin_of(factory: Middleware) -> _Origin | None:
-    """None unless the current process is the child of a supervisor, because nothing else restarts."""
+    """None unless a restart will repeat this call: the code is a supervised function, or a supervised ``init``."""
     process = current.get()
     lineage = own_lineage()
-    if process is None or process.coro is None or lineage is None:
+    if process is None or process.coro is None or process.is_past_init or lineage is None:
         return None
     code = process.label or getattr(process.coro, "__qualname__", None)
     factory_name = getattr(factory, "__qualname__", type(factory).__qualname__)

@@ -67,7 +67,8 @@ class Process(StepRunner):
     task: asyncio.Task[Any] | None = None
     coro: Any = None  # None in a ``Block``, which runs in the user's own task
     has_begun: bool = False
-    isolation: Isolation | None = None  # only an entity has it
+    is_past_init: bool = False  # only a server has an ``init``
+    isolation: Isolation | None = None  # only an entity and the instance of a pool have it
     steps: Steps | Block | None = None  # interrupts the process; see ``Signals.steps_of``
     handler: Callable[..., Any] | None = None  # the latest callback of a server, or the main of a program
     links: dict[Pid, None] | None = None

@@ -208,7 +208,7 @@ class Registry:
         - ``(service_unregistered, name, node)``
         - ``(service_down, name, node, reason)``: the process died. ``reason`` is ``nodedown`` if its node is dead.
 
-        A second call replaces the filter.
+        A process has one subscription. A second call with the same filter changes nothing.
 
         Args:
             name: Only services of this name.
@@ -216,7 +216,7 @@ class Registry:
                 (``re.search``).
 
         Raises:
-            ValueError: Both ``name`` and ``pattern`` are given.
+            ValueError: Both ``name`` and ``pattern`` are given, or the process has subscribed with another filter.
         """
         if name is not None and pattern is not None:
             raise ValueError("a subscription is for one name or for a pattern, not both")

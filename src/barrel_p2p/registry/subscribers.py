@@ -35,8 +35,13 @@ class ServiceSubscribers:
         return len(self._subscriptions)
 
     def add(self, process: Process, wanted: Filter) -> None:
-        self.remove(process)
-        if process.status != RUNNING:
+        subscription = self._subscriptions.get(process)
+        if subscription is not None and subscription.wanted != wanted:
+            raise ValueError(
+                "this process has subscribed to other services already, and can have only one subscription: "
+                "call unsubscribe() first, or follow several names with pattern="
+            )
+        if subscription is not None or process.status != RUNNING:
             return
         end = process.runtime.watch(process.pid, lambda _: self.remove(process))
         self._subscriptions[process] = _Subscription(wanted, end)

@@ -274,6 +274,7 @@ class GenServer:
         Raises:
             StartError: ``init`` failed, or the name is taken. ``reason`` is that of ``init``, or ``(already_started,
                 pid)``. The process is gone.
+            TypeError: an argument would not reach ``init``.
         """
         pid, _ = await start_server(new_server(cls), args, options, name=name, timeout=timeout, node=node)
         return pid

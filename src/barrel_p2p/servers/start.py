@@ -13,7 +13,7 @@ from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import EXITING, RUNNING, Process
 from barrel_p2p.process.reasons import KILL, TIMEOUT, is_orderly, user_traceback
 from barrel_p2p.process.runtime import Runtime
-from barrel_p2p.servers.mistakes import warn_of_kept_keywords, warn_of_unused_arguments
+from barrel_p2p.servers.mistakes import refuse_kept_keywords, refuse_unused_arguments
 from barrel_p2p.servers.pooled import POOL, PooledLoop
 from barrel_p2p.servers.server_loop import ALREADY_STARTED, ServerLoop, StartFailure
 from barrel_p2p.support.reason_text import reason_text
@@ -42,8 +42,8 @@ async def start_server(
     """
     runtime = runtime_of(node)
     if args or options:
-        warn_of_unused_arguments(server, runtime)
-    warn_of_kept_keywords(type(server), runtime, len(args), name=name, timeout=timeout, node=node)
+        refuse_unused_arguments(server)
+    refuse_kept_keywords(type(server), len(args), name=name, timeout=timeout, node=node)
     caller = current_process() if link or monitor else current.get()
     parent = caller if link else None
     ref = runtime.reference() if monitor else None

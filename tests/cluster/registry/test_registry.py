@@ -98,10 +98,12 @@ async def test_services_of_any_name_are_called_and_end_one_by_one(cluster: Clust
     alice, bob = await cluster.neighbours("alice", "bob")
     pids = {name: await Adder.start(number, node=alice) for number, name in enumerate(LABELS.values())}
     for name, pid in pids.items():
+        bob.registry.unsubscribe()
         bob.registry.subscribe(name)
         alice.registry.register(name, pid, STATES["record"])
         assert await receive(timeout=20) == (EVENT, (REGISTERED, name, alice.name))
     for number, (name, pid) in enumerate(pids.items()):
+        bob.registry.unsubscribe()
         bob.registry.subscribe(name)
         assert [(found.pid, found.meta) for found in bob.registry.lookup(name)] == [(pid, STATES["record"])]
         assert await call(await bob.registry.proxy(name), 100) == 100 + number
@@ -153,6 +155,7 @@ async def test_any_term_names_a_service(cluster: Cluster) -> None:
     assert bob.registry.lookup((Atom("chat_room"), b"lobby"))[0].pid == pids[2]
     assert {(await receive(timeout=5))[1][1].__class__ for _ in range(2)} == {Atom, str}
 
+    bob.registry.unsubscribe()
     bob.registry.subscribe(room)
     proxy = await bob.registry.proxy(room)
     assert await call(proxy, 1) == 3
@@ -175,9 +178,14 @@ async def test_a_neighbour_is_asked_for_a_name_that_is_no_text(
 async def test_events_are_filtered_by_name_or_pattern(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     bob.registry.subscribe("db")
+    bob.registry.subscribe(b"db")
+    for other in {}, {"name": "cache"}, {"pattern": "db"}:
+        with pytest.raises(ValueError, match=r"unsubscribe\(\).*pattern="):
+            bob.registry.subscribe(**other)
     alice.registry.register(Atom("db"))
     alice.registry.register("db")
     assert await receive(timeout=5) == (EVENT, (REGISTERED, "db", alice.name))
+    bob.registry.unsubscribe()
     bob.registry.subscribe(pattern="^cache")
     for name in ("db2", Atom("cache_a"), b"cache \xff"):
         bob.registry.register(name)

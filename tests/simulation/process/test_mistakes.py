@@ -40,9 +40,8 @@ async def test_each_mistake_names_its_remedy(world):
         with pytest.raises(TypeError, match="async def init"):
             await Constructed.start(5)
         await WithDefault.start()
-        assert not warnings_of(world, "async def init")
-        await WithDefault.start(5)
-        assert warnings_of(world, "async def init")
+        with pytest.raises(TypeError, match=r"WithDefault would ignore .*async def init"):
+            await WithDefault.start(5)
 
         pid = await Rates.start(name=via("pool", "rates"))
         with pytest.raises(AttributeError, match=r"at\(pid\)\.today"):

@@ -103,11 +103,12 @@ def test_expressions_of_a_crontab(cron, expected):
     assert [f"{times.local(at := times.after(at)):%m-%d %H}" for _ in expected] == expected
 
 
-def test_a_step_beyond_its_field_gets_a_warning(caplog):
-    timetable("*/60 */24 * * *", None, None, 0)
-    assert not caplog.records
-    assert timetable("*/90 * * * *", None, None, 0).after(0) == 3_600_000
-    assert "*/90" in caplog.text and "seconds=" in caplog.text
+def test_a_step_beyond_its_field_raises():
+    assert timetable("*/60 * * * *", None, None, 0).after(0) == 3_600_000
+    assert timetable("0 */24 * * *", None, None, 0).after(0) == 86_400_000
+    for cron in "*/90 * * * *", "0 0,*/36 * * *", "0 0 */45 * *":
+        with pytest.raises(ConfigError, match="seconds="):
+            timetable(cron, None, None, 0)
 
 
 @pytest.mark.parametrize("cron", ["0 9 * * *", "30 2 * * *", "30 * * * *"])

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import re
 import sys
 from abc import ABC, abstractmethod
@@ -13,8 +12,6 @@ from typing import Any, Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from barrel_p2p.errors import ConfigError
-
-log = logging.getLogger("barrel_p2p.reminders")
 
 MAKE_UP_MS: Final = 3_600_000  # far longer than a failover or a deployment; bounds the burst after an outage
 MIN_SECONDS: Final = 0.1  # each run is written to the disk of every node
@@ -98,8 +95,10 @@ class Cron(Timetable):
             raise ConfigError(f"cron={expression!r:.100} is not a cron expression: {error}") from None
         for field, (name, size) in zip(fields, FIELD_SIZES.items(), strict=True):
             if any(int(step) > size for step in re.findall(r"/(\d+)", field)):
-                text = "cron=%r has a step above %d, so it matches only the first %s. For an interval, use seconds="
-                log.warning(text, expression, size, name)
+                raise ConfigError(
+                    f"cron={expression!r:.100} has a step above {size}, so it would match only the first {name}. "
+                    "For an interval, use seconds="
+                )
 
     def after(self, ms: int) -> int:
         # Within an hour that is repeated, the library may begin with a time of its first pass.
