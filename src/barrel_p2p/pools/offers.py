@@ -20,6 +20,7 @@ from barrel_p2p.errors import BarrelError
 from barrel_p2p.maps.service import MapsService
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.process.current import caller_in
+from barrel_p2p.process.isolation import Isolation
 from barrel_p2p.process.reasons import reason_of
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.registry.service import RegistryService, copied, name_key
@@ -64,6 +65,7 @@ class Offers:
     ) -> None:
         self._is_readiness_held = is_readiness_held
         self._runtime = context.runtime
+        self._codec = context.codec
         self._registry = registry
         self._joining = joining
         self._maps = maps
@@ -89,12 +91,19 @@ class Offers:
         if holder is not None:
             return holder
         name = copied(name)
+        self._isolate(name, pid)
         self._registry.meters.track(name, "pool")
         monitor = self._runtime.watch(pid, lambda _: self._release(name))
         self._reserved[name_key(name)] = _Reservation(name, pid, monitor)
         for watcher in self.on_unready:
             watcher()
         return pid
+
+    def _isolate(self, name: Any, pid: Pid) -> None:
+        """A caller can't choose its instance, so a local one gets copies too."""
+        process = self._runtime.find(pid)
+        if process is not None and process.isolation is None:
+            process.isolation = Isolation(self._codec, f"an instance of the pool {shown(name, 100)}", logger=log.name)
 
     def offer(self, name: Any) -> None:
         reservation = self._reserved[name_key(name)]

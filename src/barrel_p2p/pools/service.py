@@ -18,7 +18,7 @@ from barrel_p2p.pools.offers import Offers
 from barrel_p2p.pools.open_calls import OpenCalls
 from barrel_p2p.pools.serving import Serving
 from barrel_p2p.pools.wire import Wire
-from barrel_p2p.process.call import NamedCall, is_cast
+from barrel_p2p.process.call import NamedCall, is_cast, isolated
 from barrel_p2p.process.names import Resolver, via
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import NOPROC
@@ -90,13 +90,6 @@ class PoolsService(NodeService, Resolver):
         else:
             self._send_to(pid, sender, message)
 
-    def send_for_thread(self, name: Any, original: Any, fixed: Any) -> None:
-        pid = self.whereis_name(name)
-        if pid is None:
-            self._keep_or_raise(name, None, fixed)
-        else:
-            self._send_to(pid, None, original if pid.node == self._runtime.name else fixed)
-
     def _keep_or_raise(self, name: Any, sender: Process | None, message: Any) -> None:
         to = via(POOL, name)
         if not self._early_casts.keep(to, sender, message, is_starting_here=self.offers.is_waiting(name)):
@@ -105,6 +98,7 @@ class PoolsService(NodeService, Resolver):
             raise error
 
     def _send_to(self, pid: Pid, sender: Process | None, message: Any) -> None:
+        message = isolated(self._runtime.find(pid), message)
         if pid.node == self._runtime.name and is_cast(message):
             message = self._runtime.tracing.local(message)
         self._runtime.send_here(sender, pid, message)

@@ -1,6 +1,6 @@
-"""Copies the values that pass between an entity and a process of the same node.
+"""Copies the values that pass between an entity or the instance of a pool, and a process of the same node.
 
-A caller can't choose the node of an entity. So a value takes the way through the codec on one node too. Neither side
+A caller can't choose the node of either. So a value takes the way through the codec on one node too. Neither side
 sees the other's later changes, and the value arrives with the types that it would have on another node.
 Only named tuples and ``defaultdict`` keep their classes, because programs for one node rely on that.
 """
@@ -29,8 +29,6 @@ from barrel_p2p.term.size import weigh
 from barrel_p2p.term.stored import decode_without_objects
 from barrel_p2p.term.types import Atom, Pid
 
-log = logging.getLogger("barrel_p2p.entities")
-
 _UNCHANGING: Final = frozenset({type(None), bool, int, str, bytes})
 _LEAVES: Final[set[type]] = {*_UNCHANGING, float, Atom}
 # A snapshot takes a request and its arguments apart. The codec copies anything larger faster than Python does.
@@ -39,15 +37,21 @@ _ENVELOPE_PARTS: Final = 16
 
 
 class Isolation:
-    """Copies values for the entities of one kind."""
+    """Copies values for the entities of one kind, or for the instance of a pool.
 
-    def __init__(self, codec: Codec, kind: str | None, *, builds_objects: bool = True) -> None:
-        """Without a kind, it doesn't warn. A copy that is only sent on needs no objects, whose code would run twice."""
+    Args:
+        owner: What the warning about a shared value calls that server. Without it, there is no warning.
+        builds_objects: A copy that is only sent on needs no objects, whose code would run twice.
+    """
+
+    def __init__(
+        self, codec: Codec, owner: str | None, *, logger: str = "barrel_p2p.entities", builds_objects: bool = True
+    ) -> None:
         self._codec = codec
         self._decode = codec.decode if builds_objects else partial(decode_without_objects, codec)
         self._builds_objects = builds_objects
-        self._kind = kind
-        self._once = OnceLog(log)
+        self._owner = owner
+        self._once = OnceLog(logging.getLogger(logger))
 
     def copy(self, value: Any) -> Any:
         """The value as another node would get it. One that can't be sent is returned itself, with one warning."""
@@ -57,12 +61,12 @@ class Isolation:
             term = with_class(value, is_term) if isinstance(value, Refused) else value
             copy = self._decode(self._codec.encode(term))
         except (EncodeError, DecodeError) as error:
-            if self._kind is not None:
+            if self._owner is not None:
                 text = (
-                    "an entity of %r and a process of its node share a value that can't be sent. "
-                    "That will fail when the entity runs on another node: %s"
+                    "%s and a process of its node share a value that can't be sent. "
+                    "That will fail when it runs on another node: %s"
                 )
-                self._once.warning(text, self._kind, error)
+                self._once.warning(text, self._owner, error)
             return value
         try:
             return self._with_classes(value, copy)

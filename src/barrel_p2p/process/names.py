@@ -87,10 +87,6 @@ class Resolver(ABC):
         """Send to the process of a name as soon as it runs."""
         raise NotImplementedError
 
-    def send_for_thread(self, name: Any, original: Any, fixed: Any) -> None:
-        """Send a thread's message. ``fixed`` is a copy of it, for a receiver that may not share the original."""
-        self.send_name(name, None, fixed)
-
 
 class _OfProgram(Resolver):
     """An object that a program gave to ``via``."""

@@ -99,7 +99,7 @@ class HostDriver(Driver):
         self.store_probe = store_probe
         self._send = send
         self._runtime = context.runtime
-        self._isolation = Isolation(context.codec, kind)
+        self._isolation = Isolation(context.codec, f"an entity of {kind!r}")
         self.drain_timeout = options.drain_timeout
         self._entities: dict[Hashable, EntityLoop] = {}
         self._entity_ended = asyncio.Event()
