@@ -59,7 +59,24 @@ BREAKS = (
         tests=("simulation/pubsub/test_pubsub.py::test_a_message_that_is_published_after_the_stop_is_counted",),
     ),
     Break("a pool's server that starts within `hold_readiness`"),
+    Break("a start with arguments"),
+    Break("a start with `name=`"),
+    Break(
+        "a second `registry.subscribe`",
+        tests=(
+            "cluster/registry/test_registry.py::test_services_of_any_name_are_called_and_end_one_by_one",
+            "cluster/registry/test_registry.py::test_any_term_names_a_service",
+            "cluster/registry/test_registry.py::test_events_are_filtered_by_name_or_pattern",
+        ),
+    ),
+    Break("a cron step beyond"),
+    Break("a pool whose instance shares"),
     # Values and maps
+    Break("an unregistered dataclass"),
+    Break("a `__post_init__` or `__init__`"),
+    Break("a dataclass object with an attribute"),
+    Break("a subclass of `list` or `dict`", tests=("unit/term/test_containers.py::test_other_items_get_one_warning",)),
+    Break("a `dict` for an annotated class"),
     # Entities
     Break("a backup onto"),
     # Names that were deprecated

@@ -33,6 +33,7 @@ from barrel_p2p.replication.wire import delta_term
 from barrel_p2p.support.clock import Timer
 from barrel_p2p.support.slices import batched
 from barrel_p2p.term.keys import key_bytes, term_key
+from barrel_p2p.term.tolerance import passing_on
 
 log = logging.getLogger("barrel_p2p.maps")
 
@@ -240,7 +241,7 @@ class MapFile:
             log.debug("what the map has seen could not be written: %s", error)
 
     def _row(self, entry: Entry) -> tuple[bytes, bytes]:
-        return key_bytes(entry.index), self._codec.encode(delta_term([entry]))
+        return key_bytes(entry.index), passing_on(self._codec.encode, delta_term([entry]))
 
     def close(self) -> None:
         """Write the rest and close the file."""

@@ -31,6 +31,7 @@ from barrel_p2p.overlay.plumtree.wire import PROCESS, PlumtreeWire
 from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.support.repeat_log import RepeatLog
+from barrel_p2p.term.tolerance import passing_on
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.membership")
@@ -133,7 +134,7 @@ class BroadcastDriver(PeerDriver):
 
     def spread(self, tag: Atom, payload: Any, packed: bytes | None = None) -> None:
         """Send a broadcast to the other nodes now, ahead of those that wait. ``packed`` is its encoding."""
-        packed = packed or self._context.codec.encode(payload)
+        packed = packed or passing_on(self._context.codec.encode, payload)
         gossip = events.Gossip(new_id(self._context.rng), tag, payload, len(packed), packed)
         if self._busy:  # A handler may be about to send, and must not pass this. No other action depends on it.
             self._take(gossip)

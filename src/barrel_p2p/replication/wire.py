@@ -26,6 +26,7 @@ from barrel_p2p.replication.hlc import pack, to_term
 from barrel_p2p.support.slices import batched
 from barrel_p2p.term.keys import term_key, term_map
 from barrel_p2p.term.size import IN_MEMORY, codec_within, fits
+from barrel_p2p.term.tolerance import unchecked
 from barrel_p2p.term.types import Atom
 
 DELTA: Final = Atom("delta")
@@ -89,7 +90,7 @@ def read_entries(term: Any, rules: Rules, wall_ms: int) -> Read:
     if not isinstance(term, Mapping):
         read.refuse("no_map")
         return read
-    entries, malformed = ENTRIES.read(islice(term.items(), rules.max_entries), rules.small_bytes)
+    entries, malformed = unchecked(ENTRIES.read, islice(term.items(), rules.max_entries), rules.small_bytes)
     for fault in malformed:
         read.refuse(fault)
     future = pack(wall_ms + rules.max_ahead_ms + 1)
@@ -108,11 +109,11 @@ def read_entries(term: Any, rules: Rules, wall_ms: int) -> Read:
 
 def _refusal(entry: Entry, rules: Rules, future: int) -> str | None:
     is_large = not entry.size  # The reader measures only small entries, which are far from all limits.
-    if is_large and entry.live and not fits(entry.value, rules.max_value_bytes):
+    if is_large and entry.live and not unchecked(fits, entry.value, rules.max_value_bytes):
         return "value_too_large"
     if entry.stamp >= future:
         return "future"
-    if is_large and not fits(entry.key, rules.max_key_bytes):
+    if is_large and not unchecked(fits, entry.key, rules.max_key_bytes):
         return "key_too_large"
     if rules.check is None:
         return None

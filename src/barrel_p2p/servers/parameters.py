@@ -21,6 +21,7 @@ from msgspec import Struct
 from barrel_p2p.term import models
 from barrel_p2p.term.annotations import Converter, allows, converter_for, has_parts
 from barrel_p2p.term.hints import hints_of, signature_of, unaliased
+from barrel_p2p.term.objects import Dropped
 from barrel_p2p.term.texts import text_if_valid
 
 MOST_SHAPES: Final = 64  # that a method remembers; callers use a few
@@ -87,7 +88,7 @@ class Parameters:
         is_usual = not keywords
         for name, value in bound.arguments.items():
             if (convert := self._converters.get(name)) is not None:
-                bound.arguments[name] = convert(value)
+                bound.arguments[name] = _converted(name, convert, value)
                 is_usual = is_usual and bound.arguments[name] is value and not _may_need_converter(value)
                 value = bound.arguments[name]
             classes = self._classes.get(name)
@@ -102,7 +103,10 @@ class Parameters:
     def rebuilt(self, name: str, value: Any) -> Any:
         """One argument as ``check`` would return it, or as it is if it is wrong."""
         if (convert := self._converters.get(name)) is not None:
-            value = convert(value)
+            try:
+                value = convert(value)
+            except Dropped:
+                return value
         if not isinstance(value, self._classes.get(name, object)):
             with suppress(TypeError):
                 return self._as_text(name, value)
@@ -141,6 +145,13 @@ class Parameters:
     @cached_property
     def _converters(self) -> dict[str, Converter]:
         return {name: convert for name, hint in self._hints.items() if (convert := converter_for(hint)) is not None}
+
+
+def _converted(name: str, convert: Converter, value: Any) -> Any:
+    try:
+        return convert(value)
+    except Dropped as error:
+        raise TypeError(f"in {name}, {error}") from None
 
 
 def _type_name(value: Any) -> str:

@@ -4,6 +4,7 @@ A term doesn't keep every type. A ``StrEnum`` arrives as a ``str``, a named tupl
 ``Page``. Erlang sends a map where Python has a dataclass. A converter rebuilds such values, on a copy.
 
 A value that fits its annotation stays as it is. Any other is converted only if exactly one type can be meant.
+A conversion that would lose a part of the value raises ``Dropped``, unless another type of a union fits.
 Most values leave nothing to choose, and follow a plan (see ``annotation_plans.py``).
 
 Only the program's own annotations choose a class, so a peer can't cause an import. A class's code runs only if the
@@ -28,6 +29,7 @@ from barrel_p2p.term import annotation_plans, models, objects, stored, unknown_f
 from barrel_p2p.term.annotation_plans import Plan, Step, Steps, Unplanned
 from barrel_p2p.term.hints import alternatives, annotations_of, field_hints
 from barrel_p2p.term.hints import hints_of as hints_of
+from barrel_p2p.term.objects import Dropped
 
 log = logging.getLogger("barrel_p2p.term")
 
@@ -128,7 +130,13 @@ class _Form:
         while stack:
             key, search = stack[-1]
             try:
-                form, part = search.send(result)
+                form, part = search.throw(result) if type(result) is Dropped else search.send(result)
+            except Dropped as error:
+                del seen[stack.pop()[0]]
+                if not stack:
+                    raise
+                result = error
+                continue
             except StopIteration as stop:
                 result, part = stop.value, seen[stack.pop()[0]][0]
                 if key in shared and result[0] is not part:
@@ -151,12 +159,19 @@ class _Form:
             return value, True
         fitting: list[Any] = []
         partial: list[Any] = []
+        dropped: Dropped | None = None
         for member in self.members:
-            made, fits = yield from member.convert(value)
+            try:
+                made, fits = yield from member.convert(value)
+            except Dropped as error:
+                dropped = error
+                continue
             if made is not value:
                 (fitting if fits else partial).append(made)
             elif fits:
                 return value, True
+        if dropped is not None and not fitting:
+            raise dropped
         first, *others = _of_exact_length(value, fitting or partial or [value])
         if not others or all(_are_alike(first, each) for each in others):
             return first, bool(fitting)
@@ -315,8 +330,12 @@ class _Member:
         elif (fields := objects.plain_fields(kind, value)) is not None:
             if not models.is_model(kind):
                 fields |= (yield from self._changes(kind, fields))[0]
-            with suppress(Exception):
+            try:
                 value = objects.create(kind, self.arguments, fields)
+            except Dropped:
+                raise
+            except Exception:  # the class refuses the fields
+                pass
         if not isinstance(value, kind) or _keeps_enum_values(type(value)):
             return value, isinstance(value, kind)
         own: Any = type(value)

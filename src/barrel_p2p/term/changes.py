@@ -1,7 +1,7 @@
 """Warns if the code of a class changes a field that has arrived.
 
-A ``__post_init__`` runs again for each message and for each load of a saved state. So one that sets a time or a quota
-resets it. Released programs may rely on that, so the change stays.
+A sender of this library refuses such an object (see ``trial.py``). But the fields may come from Erlang, from another
+version of the class, or from ``handoff``. The change then stays, because the code may be meant to normalize them.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from barrel_p2p._native import Codec
 from barrel_p2p.errors import EncodeError
-from barrel_p2p.term import plain_classes
+from barrel_p2p.term import plain_classes, tolerance
 from barrel_p2p.term.texts import text_if_valid
 from barrel_p2p.term.versions import is_first, was_told
 
@@ -32,7 +32,7 @@ def watched(kind: type, load: Callable[[dict[str, Any]], Any], attributes: dict[
         held = getattr(value, name, part)
         if held is part or was_told(kind, ("changes", name)):
             continue
-        if _differs(held, part) and is_first(kind, ("changes", name)):
+        if differs(held, part) and is_first(kind, ("changes", name)):
             text = (
                 "%s has changed its field %r while it was received or loaded. "
                 "Its __post_init__ or __init__ runs each time, so make that code keep a value that it is given"
@@ -41,19 +41,27 @@ def watched(kind: type, load: Callable[[dict[str, Any]], Any], attributes: dict[
     return value
 
 
-def _differs(held: Any, arrived: Any) -> bool:
+def differs(held: Any, arrived: Any) -> bool:
     if isinstance(held, str):
         arrived = text_if_valid(arrived)
+    return not are_equal(held, arrived) and not _is_copy(held, arrived)
+
+
+def are_equal(one: Any, other: Any) -> bool:
     try:
-        return bool(held != arrived) and not _is_copy(held, arrived)
+        return one is other or bool(one == other)
     except Exception:  # arrays of numpy have no answer
         return False
 
 
 def _is_copy(held: Any, arrived: Any) -> bool:
     """An object without ``__eq__`` differs from its own copy, but has the same canonical encoding."""
-    codec = Codec()
+    expected = _canonical(arrived)
+    return expected is None or _canonical(held) == expected  # Of a value without a term, the codec says more.
+
+
+def _canonical(value: Any) -> bytes | None:
     try:
-        return codec.canonical(held) == codec.canonical(arrived)
+        return tolerance.unchecked(Codec(max_depth=1024).canonical, value)
     except EncodeError:
-        return False
+        return None

@@ -21,8 +21,8 @@ from barrel_p2p._native import holds_only
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.support.attributes import slots_of
 from barrel_p2p.term import attrs_classes, changes, models, plain_classes, versions
-from barrel_p2p.term.hints import signature_of, text_fields
-from barrel_p2p.term.texts import as_text
+from barrel_p2p.term.hints import enum_fields, signature_of, text_fields
+from barrel_p2p.term.texts import as_text, text_if_valid
 from barrel_p2p.term.types import STRUCT, Atom
 
 log = logging.getLogger("barrel_p2p.term")
@@ -187,6 +187,11 @@ def of_plain_data(kind: type) -> tuple[Writer, Reader]:
     return _as_struct(Atom(name), kind, *conversion(kind), factories=plain_classes.factories(kind))
 
 
+def unregistered_writer(kind: type) -> Writer:
+    """Writes the objects of a class that needs ``sendable``, under the name that it has without it."""
+    return _as_struct(Atom(plain_classes.name_of(kind)), kind, *conversion(kind))[0]
+
+
 def _as_struct(
     name: Atom, kind: type, dump: Dump, load: Load, factories: frozenset[str] = frozenset()
 ) -> tuple[Writer, Reader]:
@@ -219,34 +224,22 @@ def warn_of_ambiguity(kind: Any) -> None:
 
 
 @functools.lru_cache(1024)
-def warn_of_unregistered_code(kind: type) -> None:
-    """Call it before an object is made for a peer."""
-    if kind not in written and (code := plain_classes.tolerated_code(kind)) is not None:
-        text = (
-            "%s isn't registered, but has %s, which any node can run with its own data. "
-            "To allow that, put @barrel_p2p.sendable(%r) before the class"
-        )
-        name = plain_classes.name_of(kind)  # under another name, its saved objects wouldn't load
-        log.warning(text, name, code, name)
-
-
-@functools.lru_cache(1024)
 def conversion(kind: type) -> tuple[Dump, Load]:
     """How the objects of a class become attributes and back, unless the program has given a ``dump`` and a ``load``."""
-    dump, load = _conversion(kind)
+    dump, load = bare_conversion(kind)
     if not plain_classes.runs_code(kind):
         return dump, load
 
     def load_with_warnings(attributes: dict[str, Any]) -> Any:
         if plain_classes.is_only_validated(kind):
             return load(attributes)
-        warn_of_unregistered_code(kind)
         return changes.watched(kind, load, attributes)
 
     return dump, load_with_warnings
 
 
-def _conversion(kind: type) -> tuple[Dump, Load]:
+def bare_conversion(kind: type) -> tuple[Dump, Load]:
+    """``conversion`` without its warnings."""
     if issubclass(kind, enum.Flag):
         return lambda value: {VALUE: value.value}, lambda attributes: _flag(kind, *_only(attributes, VALUE))
     if issubclass(kind, enum.Enum):
@@ -258,7 +251,7 @@ def _conversion(kind: type) -> tuple[Dump, Load]:
     if models.is_model(kind):
         return models.dump, functools.partial(models.load, kind)
     if issubclass(kind, tuple) and hasattr(kind, "_fields"):
-        return lambda value: value._asdict(), lambda attributes: kind(**attributes)
+        return lambda value: value._asdict(), lambda attributes: kind(**_with_members(kind, attributes))
     if is_ordinary(kind):
         return _ordinary(kind)
     raise ConfigError(f"{kind.__qualname__} extends a class of Python that has a value of its own: give dump and load")
@@ -299,6 +292,7 @@ def _dataclass(kind: Any) -> tuple[Dump, Load]:
 
     def load(attributes: dict[str, Any]) -> Any:
         _decode_texts(attributes, texts)
+        _with_members(kind, attributes)
         if not assigned:
             return models.new_dataclass(kind, attributes)
         value = models.new_dataclass(kind, {name: part for name, part in attributes.items() if fields[name].init})
@@ -315,6 +309,28 @@ def _decode_texts(attributes: dict[str, Any], texts: frozenset[str]) -> None:
     for name in texts:
         if isinstance(attributes.get(name), bytes):
             attributes[name] = attributes[name].decode()
+
+
+def _with_members(kind: type, attributes: dict[str, Any]) -> dict[str, Any]:
+    # Twin in Rust: `Maker::arguments` in rust/src/py/term/plans.rs. Change both.
+    for name, members in members_of_fields(kind).items():
+        part = text_if_valid(attributes.get(name))
+        if type(part) in (str, int) and part in members:
+            attributes[name] = members[part]
+    return attributes
+
+
+@functools.lru_cache(1024)
+def members_of_fields(kind: type) -> dict[str, dict[Any, enum.Enum]]:
+    """For each field whose annotation is a ``StrEnum`` or an ``IntEnum``, the members by the value that they travel as.
+
+    A registered enum is left out. Its members travel as structs, so a member would change the bytes of a plain value.
+    """
+    return {
+        name: {str.__str__(each) if isinstance(each, str) else int.__int__(each): each for each in members}
+        for name, members in enum_fields(kind).items()
+        if members not in written
+    }
 
 
 # --- structs of msgspec -----------------------------------------------------------------------------------------------
@@ -387,7 +403,7 @@ def _ordinary(kind: type) -> tuple[Dump, Load]:
 
     def load(attributes: dict[str, Any]) -> Any:
         value: Any = object.__new__(kind)
-        for name, part in attributes.items():
+        for name, part in _with_members(kind, attributes).items():
             if name.startswith("__") or name in methods:
                 raise ValueError(f"{name!r} is not an attribute of its objects")
             object.__setattr__(value, name, part)

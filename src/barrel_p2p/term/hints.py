@@ -6,14 +6,28 @@ name that only type checkers import would raise.
 
 from __future__ import annotations
 
+import ast
 import dataclasses
+import enum
 import inspect
 import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    ForwardRef,
+    Literal,
+    Optional,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 from barrel_p2p.term import models
 
@@ -137,6 +151,65 @@ def _is_text(annotation: Any, names: dict[str, Any]) -> bool:
         if _is_alias(named):
             annotation = named
     return unaliased(annotation) in _TEXTS
+
+
+def enum_fields(kind: Any) -> dict[str, Any]:
+    """The fields whose annotation is one ``StrEnum`` or ``IntEnum``, perhaps with None.
+
+    A peer can name the class, so the names of an annotation in quotes are only looked up.
+    """
+    allowed = {}
+    for base in reversed(kind.__mro__):
+        if dataclasses.is_dataclass(kind) and "__dataclass_fields__" not in vars(base):
+            continue
+        names = _globals_of(base) | {name: part for name, part in vars(base).items() if isinstance(part, type)}
+        for name, annotation in annotations_of(base).items():
+            allowed[name] = set(_classes_in(annotation, names)) - {NoneType}
+    return {name: each for name, kinds in allowed.items() for each in kinds if len(kinds) == 1 and _is_plain_enum(each)}
+
+
+def _is_plain_enum(kind: Any) -> bool:
+    return isinstance(kind, enum.EnumType) and issubclass(kind, (str, int)) and not issubclass(kind, enum.Flag)
+
+
+def _classes_in(annotation: Any, names: dict[str, Any]) -> list[Any]:
+    """The classes that an annotation allows, with ``object`` for each part that is more than a name."""
+    if isinstance(annotation, ForwardRef):
+        annotation = annotation.__forward_arg__
+    if isinstance(annotation, str):
+        try:
+            return _classes_in_source(ast.parse(annotation, mode="eval").body, names)
+        except (SyntaxError, RecursionError):  # any text, or an alias that stands for itself
+            return [object]
+    if get_origin(annotation) in (Union, UnionType):
+        return [each for member in get_args(annotation) for each in _classes_in(member, names)]
+    return [kind for kind, _ in alternatives(annotation)]
+
+
+def _classes_in_source(source: ast.expr, names: dict[str, Any]) -> list[Any]:
+    match source:
+        case ast.Constant(value):
+            return _classes_in(value, names)
+        case ast.BinOp(left, ast.BitOr(), right):
+            members = [left, right]
+        case ast.Subscript(head, inner):
+            form, members = _looked_up(head, names), inner.elts if isinstance(inner, ast.Tuple) else [inner]
+            if form is Annotated:
+                members = members[:1]
+            elif not any(form is each for each in (Union, Optional, Final)):
+                return [object]
+        case _:
+            return _classes_in(_looked_up(source, names), names)
+    return [each for member in members for each in _classes_in_source(member, names)]
+
+
+def _looked_up(source: ast.expr, names: dict[str, Any]) -> Any:
+    match source:
+        case ast.Name(name):
+            return names.get(name, object)
+        case ast.Attribute(owner, name):
+            return inspect.getattr_static(_looked_up(owner, names), name, object)
+    return object
 
 
 def _variables(kind: Any, arguments: tuple[Any, ...]) -> dict[Any, Any]:

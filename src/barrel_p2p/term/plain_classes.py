@@ -5,7 +5,6 @@ two rules keep it harmless:
 
 - Only a class that the program has imported already is found. No look-up imports a module.
 - Only a class of plain data is created. None of its code runs, because it has no ``__post_init__`` or the like.
-  ``tolerated_code`` has the exceptions.
 """
 
 from __future__ import annotations
@@ -27,6 +26,7 @@ from uuid import uuid4
 import msgspec
 
 from barrel_p2p.term import models
+from barrel_p2p.term.hints import signature_of
 
 MAIN: Final = ("__main__", "__mp_main__")  # the second is the main module in a process of ``multiprocessing``
 #: Default factories that only make a value.
@@ -64,10 +64,14 @@ def is_data(kind: type) -> bool:
     return issubclass(kind, (enum.Enum, msgspec.Struct)) or dataclasses.is_dataclass(kind)
 
 
+def has_fields(kind: type) -> bool:
+    return issubclass(kind, msgspec.Struct) or (dataclasses.is_dataclass(kind) and not issubclass(kind, enum.Enum))
+
+
 @functools.lru_cache(1024)
 def objection(kind: type) -> str | None:
     """Why a class must be registered before its values can be sent. None if it need not be."""
-    if kind.__module__.partition(".")[0] == "barrel_p2p" and name_of(kind) not in _ITEMS_OF_WATCHES:
+    if _is_of_library(kind) and name_of(kind) not in _ITEMS_OF_WATCHES:
         return "is a class of this library"
     if not is_data(kind):
         return "is no dataclass, enum or struct of msgspec"
@@ -82,16 +86,13 @@ def objection(kind: type) -> str | None:
     return code and f"has {code}, which would run with data of other nodes"
 
 
-def tolerated_code(kind: Any) -> str | None:
-    """Code of a dataclass that isn't an objection, because released programs send such classes without a name."""
-    if not dataclasses.is_dataclass(kind):
-        return None
-    if hasattr(kind, "__pydantic_fields__"):
-        return "a validator" if models.has_validators(kind) else None
-    # ``dataclass`` keeps a hand-written method, and compiles its own within a function of this name.
-    code = getattr(inspect.getattr_static(kind, "__init__"), "__code__", None)
-    is_generated = code is not None and code.co_qualname.startswith("__create_fn__.")
-    return None if is_generated else "a hand-written __init__"
+def lacks_only_consent(kind: type) -> bool:
+    """Whether other nodes find a class by its name, and only its code keeps them from creating its objects."""
+    return is_data(kind) and not _is_of_library(kind) and objection(kind) is not None and find(name_of(kind)) is kind
+
+
+def _is_of_library(kind: type) -> bool:
+    return kind.__module__.partition(".")[0] == "barrel_p2p"
 
 
 def runs_code(kind: Any) -> bool:
@@ -100,7 +101,7 @@ def runs_code(kind: Any) -> bool:
         return False
     if not is_data(kind):
         return issubclass(kind, tuple) and "_fields" not in vars(kind)
-    return hasattr(kind, "__pydantic_fields__") or bool(objection(kind) or tolerated_code(kind))
+    return hasattr(kind, "__pydantic_fields__") or bool(objection(kind))
 
 
 @functools.lru_cache(1024)
@@ -109,7 +110,15 @@ def is_only_validated(kind: type) -> bool:
 
     Ask only when an object is made, because the class may name one that is defined later.
     """
-    return hasattr(kind, "__pydantic_fields__") and not objection(kind) and not tolerated_code(kind)
+    return hasattr(kind, "__pydantic_fields__") and not objection(kind)
+
+
+def takes_by_position(kind: Any, fields: tuple[str, ...]) -> bool:
+    """Whether the positional parameters of a class are these fields."""
+    if issubclass(kind, msgspec.Struct):
+        return bool(kind.__match_args__ == fields)
+    parameters = signature_of(kind).parameters.values()
+    return tuple(each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD) == fields
 
 
 def factories(kind: type, within: tuple[type, ...] = ()) -> frozenset[str]:
@@ -159,7 +168,9 @@ def _code_of_dataclass(kind: Any) -> str | None:
         return "a __new__"
     if type(kind).__call__ is not type.__call__:
         return "a metaclass"
-    if not _is_generated(kind, "__init__", "init"):
+    if hasattr(kind, "__pydantic_fields__") and models.has_validators(kind):
+        return "a validator"
+    if not _has_generated_init(kind):
         return "an __init__"
     is_builtin = isinstance(kind.__setattr__, types.WrapperDescriptorType)
     if not is_builtin and not _is_generated(kind, "__setattr__", "frozen"):
@@ -169,6 +180,17 @@ def _code_of_dataclass(kind: Any) -> str | None:
         if hasattr(type(attribute), "__set__") and not inspect.ismemberdescriptor(attribute):
             return f"a descriptor for {field.name!r}"
     return None
+
+
+def _has_generated_init(kind: type) -> bool:
+    """``dataclass`` keeps a hand-written method, and compiles its own within a function of this name."""
+    if not _is_generated(kind, "__init__", "init"):
+        return False
+    owner = next(base for base in kind.__mro__ if "__init__" in vars(base))
+    if "__pydantic_fields__" in vars(owner):  # pydantic replaces any such method by its own
+        return True
+    code = getattr(vars(owner)["__init__"], "__code__", None)
+    return code is not None and code.co_qualname.startswith("__create_fn__.")
 
 
 def _is_generated(kind: type, method: str, parameter: str) -> bool:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec import Struct, field
 
 from barrel_p2p.errors import DecodeError
-from barrel_p2p.term import arrays, classes, models, plain_classes, unknown_fields
+from barrel_p2p.term import arrays, classes, models, plain_classes, tolerance, unknown_fields
 from barrel_p2p.term.maps import TermMap
 from barrel_p2p.term.types import STRUCT, Atom
 from barrel_p2p.term.versions import Match, Misfit, attributes_of, is_first, log
@@ -101,6 +101,7 @@ class Writing(Struct):
 #: The codec calls ``values`` without an argument of ours. These say that it does so for stored data.
 reading: Final[ContextVar[Reading | None]] = ContextVar("reading", default=None)
 writing: Final[ContextVar[Writing | None]] = ContextVar("writing", default=None)
+is_copying: Final[ContextVar[bool]] = ContextVar("is_copying", default=False)  # within ``copy_held``
 
 
 def encode(codec: Codec, /, term: Any) -> bytes:
@@ -146,6 +147,29 @@ def read(codec: Codec, data: Data, renamed: Renamed, convert: Callable[[Any], An
         if error is not None:
             raise error
     return term if convert is None else _within(state, convert, term)
+
+
+def copy_held(codec: Codec, value: Any) -> Any:
+    """A copy for the program of a value that this node holds, such as that of a map. It follows the rules for messages.
+
+    Raises:
+        DecodeError: it has an object whose class must be registered first.
+    """
+    data = tolerance.unchecked(codec.encode, value)
+    token = is_copying.set(True)
+    try:
+        return codec.decode(data)
+    finally:
+        is_copying.reset(token)
+
+
+def refuse_if_unregistered(name: Atom, kind: type) -> None:
+    if kind not in classes.written and plain_classes.lacks_only_consent(kind):
+        raise DecodeError(f"can't rebuild a stored {name}: {_why_unregistered(name, kind)}")
+
+
+def _why_unregistered(name: Atom, kind: type) -> str:
+    return f"the class {plain_classes.objection(kind)}. Put @barrel_p2p.sendable({str(name)!r}) before it"
 
 
 def decode_without_objects(codec: Codec, data: Data) -> Any:
@@ -230,8 +254,8 @@ def _object(name: Atom, struct: dict[Any, Any], state: Reading) -> Any:
             f"If the class has moved or has a new name, put @barrel_p2p.sendable({str(name)!r}) before it"
         )
     # Stored data may come from a peer, so it runs no code that a message couldn't, except for default factories.
-    if kind not in classes.written and (objection := plain_classes.objection(kind)) is not None:
-        raise Misfit(f"the class {objection}. Put @barrel_p2p.sendable({str(name)!r}) before it")
+    if kind not in classes.written and plain_classes.objection(kind) is not None:
+        raise Misfit(_why_unregistered(name, kind))
     if (load := classes.own_loads.get(kind)) is not None:
         return struct if any(state.left[each][1] for each in state.left_in(struct)) else load(attributes_of(struct))
     match = Match(kind, struct)

@@ -30,6 +30,7 @@ from barrel_p2p.term import (
     refusals,
     stored,
     times,
+    tolerance,
     unknown_fields,
     verbatim,
     versions,
@@ -91,6 +92,11 @@ def outgoing(value: Any, exact: bool, for_keys: bool = False) -> Any:
     raise EncodeError(f"{_name(kind)} has no Erlang form")
 
 
+def travels_by_fields(kind: type) -> bool:
+    """Whether ``outgoing`` takes an unregistered class as plain data. A dataclass may also be a ``Refused``."""
+    return plain_classes.is_data(kind) and not issubclass(kind, (set, frozenset, *WRITERS))
+
+
 def incoming(struct: dict[Any, Any], exact: bool, keep: bool, none_atom: str = "undefined") -> Any:
     """The value of a struct. A struct that stands for no value stays as it is.
 
@@ -135,6 +141,8 @@ def incoming(struct: dict[Any, Any], exact: bool, keep: bool, none_atom: str = "
     except MemoryError:
         raise
     except Exception as error:
+        if kind is not None and stored.is_copying.get():
+            stored.refuse_if_unregistered(name, kind)
         _tell_refusal(name, kind, error)
         return struct
 
@@ -170,7 +178,11 @@ def _plain_data(kind: type) -> classes.Writer:
     try:
         return classes.of_plain_data(kind)[0]
     except ConfigError as error:
-        raise EncodeError(f"{error}. To send it, {advice.for_class(kind)}") from None
+        text = f"{error}. To send it, {advice.for_class(kind)}"
+    if not plain_classes.lacks_only_consent(kind):
+        raise EncodeError(text)
+    tolerance.refuse(text)
+    return classes.unregistered_writer(kind)
 
 
 def _model(kind: type) -> classes.Writer:

@@ -16,6 +16,7 @@ from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.tcp_connection import TcpConnection
 from harness.cluster import new_cluster
 from harness.internals import kernel_of
+from harness.term.structs import struct
 from harness.waiting import until
 
 SINK = ("sink", "bob@127.0.0.1")
@@ -88,8 +89,7 @@ def test_a_caught_interrupt_closes_the_connection_whose_messages_it_has_cost(tmp
             alice, bob = await connected(cluster, carrier)
             channel = kernel_of(bob).channel(alice.name)
             kernel_of(bob).serve("interrupted", lambda *_: Interrupter(is_armed=True))
-            interrupter = Interrupter()
-            interrupter.is_armed = place == "decoding"
+            interrupter = struct("Mistakes.Interrupter", is_armed=place == "decoding")
             with pytest.raises(CallError, match=r"noconnection|nodedown|connection"):
                 cast(("interrupted", bob.name), (ballast, interrupter), node=alice)
                 await call(SINK, "casts", timeout=30, node=alice)

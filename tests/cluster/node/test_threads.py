@@ -200,10 +200,9 @@ class Size(StrEnum):
 @dataclass(unsafe_hash=True)
 class Parcel:
     size: Size
-    builds: int = 0
 
     def __post_init__(self):
-        self.builds += 1
+        self.label = self.size.name
 
 
 async def test_a_message_of_a_thread_arrives_like_one_of_the_event_loop(cluster):

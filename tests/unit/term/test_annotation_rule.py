@@ -11,9 +11,9 @@ import pydantic
 import pytest
 from typing_extensions import TypeAliasType, TypedDict
 
-from barrel_p2p import Atom, sendable
+from barrel_p2p import Atom, DecodeError, sendable
 from barrel_p2p.servers.parameters import Parameters
-from barrel_p2p.term import annotations, stored, versions
+from barrel_p2p.term import annotations, stored
 from barrel_p2p.term.annotations import converter_for
 from barrel_p2p.term.codec import Codec
 
@@ -129,9 +129,24 @@ def test_depth_and_cycles():
     assert converter_for(Order)(order) is order
 
 
-def test_a_nested_field_is_not_dropped_in_silence(caplog):
+@pytest.mark.parametrize("place", [Order, Order | None, list[Order], dict[str, Order]])
+def test_a_nested_key_is_never_dropped(place):
     term = {"previous": {"count": 1, "note": "fragile"}}
-    assert converter_for(Order)(term).previous.count == 1 and "no class declares" in caplog.text
+    term = {list[Order]: [term], dict[str, Order]: {"first": term}}.get(place, term)
+    with pytest.raises(DecodeError, match="would lose the key 'note', which Order doesn't declare") as refusal:
+        converter_for(place)(term)
+    assert "fragile" not in str(refusal.value)
+
+
+def test_another_type_of_a_union_may_take_what_would_be_dropped():
+    @dataclass
+    class Loose:
+        previous: dict
+
+    term = {"previous": {"count": 1, "note": "fragile"}}
+    assert converter_for(Order | dict)(term) is term
+    assert converter_for(Order | Loose)(term) == Loose(term["previous"])
+    assert converter_for(list[Order] | list[Loose])([term]) == [Loose(term["previous"])]
 
 
 @dataclass
@@ -141,13 +156,54 @@ class Reading:
 
 
 @pytest.mark.parametrize(
-    ("term", "is_lossy"),
-    [({"tags": [1, 1]}, True), ({"tags": [1, 2]}, False), ({"level": 2**60 + 1}, True), ({"level": 2**60}, False)],
+    ("whole", "lossy", "loss"),
+    [({"tags": [1, 2]}, {"tags": [1, 1]}, "a duplicate"), ({"level": 2**60}, {"level": 2**60 + 1}, "digits")],
 )
-def test_a_conversion_that_loses_duplicates_or_digits_warns(term, is_lossy, caplog):
-    versions._told.cache_clear()
-    assert type(converter_for(Reading)(term)) is Reading
-    assert ("duplicates or digits" in caplog.text) is is_lossy
+def test_a_conversion_loses_no_duplicate_and_no_digit(whole, lossy, loss):
+    assert type(converter_for(Reading)(whole)) is Reading
+    with pytest.raises(DecodeError, match=f"would lose {loss}"):
+        converter_for(Reading)(lossy)
+
+
+class Cat(msgspec.Struct, tag=True):
+    lives: int
+
+
+class Dog(msgspec.Struct, tag=True):
+    lives: int
+
+
+class Home(msgspec.Struct):
+    pet: Cat | Dog
+
+
+class Size(pydantic.BaseModel):
+    cm: float = 0
+
+
+@sendable("Rule.Parcel")
+class Parcel(pydantic.BaseModel):
+    width: Size = Size()
+    height: Size = Size()
+    weights: list[float] = []
+
+    @pydantic.field_validator("width", mode="before")
+    def from_inches(cls, size):
+        return {"cm": 2.5 * size["inches"]}
+
+    @pydantic.model_validator(mode="after")
+    def sort(self):
+        self.weights.sort()
+        return self
+
+
+def test_what_a_class_reads_or_changes_by_itself_is_not_dropped():
+    assert converter_for(Home)({"pet": {"type": "Cat", "lives": 9}}) == Home(Cat(9))
+    parcel = converter_for(Parcel)({"width": {"inches": 2}, "weights": [2, 1]})
+    assert (parcel.width.cm, parcel.weights) == (5, [1, 2])
+    for key in "inches", "copy":
+        with pytest.raises(DecodeError, match=f"the key '{key}'"):
+            converter_for(Parcel)({"height": {key: 2}})
 
 
 def test_the_log_names_the_line_that_erases_a_dropped_field(caplog):

@@ -72,10 +72,10 @@ class Checked:
 @sendable("Annotations.Ticket")
 @dataclass
 class Ticket:
-    status: Status
+    statuses: list[Status]
 
     def __post_init__(self):
-        self.label = self.status.name
+        self.label = self.statuses[0].name
 
 
 class Tag(msgspec.Struct, Generic[T], frozen=True, rename="camel"):
@@ -110,7 +110,7 @@ class Page(pydantic.BaseModel, Generic[T]):
         (Row, {"status": Status.PAID, "note": "paid"}),
         (Box[Status], Box(Status.PAID, [Status.OPEN])),
         (Box[Box[Level]], Box(Box(Level.HIGH))),
-        (Ticket, Ticket(Status.PAID)),
+        (Ticket, Ticket([Status.PAID])),
         (Page[Line], Page[Line](items=[Line("tea")])),
         (Tag[Point], Tag(Point(1))),
         (list[Status] | Level | None, Level.HIGH),

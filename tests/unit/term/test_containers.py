@@ -1,11 +1,12 @@
-"""A subclass of ``list`` or ``dict`` keeps its bytes, and gets a warning if its methods show other items."""
+"""A subclass of ``list`` or ``dict`` keeps its bytes, and is refused if it has more than they hold."""
 
 from collections import Counter, OrderedDict, UserList, defaultdict
+from functools import cached_property
 
 import pytest
 
-from barrel_p2p.term.codec import encode
-from harness.logs import warnings_in
+from barrel_p2p import EncodeError, sendable
+from barrel_p2p.term.codec import decode, encode
 
 
 class Errors(UserList, list):
@@ -45,23 +46,70 @@ class Broken(list):
         raise RuntimeError
 
 
+class Page(list):
+    def __init__(self, items, cursor):
+        super().__init__(items)
+        self.cursor = cursor
+
+
+class Rows(dict):
+    __slots__ = ("cursor",)
+
+
+class Totals(list[int]):
+    @cached_property
+    def total(self):
+        return sum(self)
+
+
+class OwnNamespace(dict):
+    def __init__(self, **items):
+        super().__init__(items)
+        self.__dict__ = self
+
+
+class Mirror(dict):
+    def __init__(self, **items):
+        super().__init__(items)
+        vars(self).update(items)
+
+
 @pytest.mark.parametrize(
-    ("value", "stored"),
-    [(Errors(["wrong"]), []), (LastValues(a=[1]), {"a": [1]}), (Endless(), {})],
-    ids=["Errors", "LastValues", "Endless"],
+    "value", [Errors(["wrong"]), LastValues(a=[1]), Endless()], ids=lambda each: type(each).__name__
 )
-def test_other_items_get_one_warning(caplog, value, stored):
-    for _ in range(2):
-        assert encode([value]) == encode([stored])
-    (warning,) = warnings_in(caplog)
-    assert type(value).__name__ in warning
+def test_other_items_are_refused(value):
+    with pytest.raises(EncodeError, match=rf"at \[0\]: this {type(value).__name__} would lose the items"):
+        encode([value])
 
 
-def test_the_same_items_get_no_warning(caplog):
-    for value in Sorted(b=1, a=2), OrderedDict(a=1), Counter("ab"), defaultdict(list, a=[1]):
+def test_an_attribute_is_refused_in_any_object_of_a_term():
+    rows = Rows(a=1)
+    rows.cursor = 7
+    for value in [Page([1], 7)], [Rows(), rows]:
+        with pytest.raises(EncodeError, match=r"lose its attribute 'cursor'\. Send (list|dict)"):
+            encode(value)
+
+
+def test_a_subclass_without_data_of_its_own_travels_as_its_base():
+    mappings = Sorted(b=1, a=2), OrderedDict(a=1), Counter("ab"), defaultdict(list, a=[1]), Rows(a=1)
+    for value in *mappings, OwnNamespace(a=[1]), Mirror(a=[1]):
         assert encode(value) == encode(dict(dict.items(value)))
-    assert encode(Broken([1])) == encode([1])
-    assert not warnings_in(caplog)
+    totals = Totals([1])
+    assert totals.total == 1
+    assert encode(totals) == encode(Broken([1])) == encode([1])
+
+
+def test_the_advice_to_register_the_class_works():
+    class Known(Page):
+        pass
+
+    def dump(page):
+        return {"items": list(page), "cursor": page.cursor}
+
+    with pytest.raises(EncodeError):
+        encode(Known([1], 7))
+    sendable("Containers.Known", dump=dump, load=lambda fields: Known(**fields))(Known)
+    assert decode(encode(Known([1], 7))).cursor == 7
 
 
 @pytest.mark.parametrize(("kind", "stored"), [(DrainingList, [1, 2]), (DrainingDict, {"a": 1})])

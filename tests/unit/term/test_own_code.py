@@ -1,16 +1,19 @@
-"""An object arrives unchanged, or a warning says why not."""
+"""An object arrives unchanged, or its sender gets an error that says why not."""
 
 import datetime
+import io
 import ipaddress
 import os
 import pathlib
+import re
 import threading
 from decimal import Decimal
 
 import freezegun
 import pytest
 
-from barrel_p2p import EncodeError, GenServer
+from barrel_p2p import Atom, DecodeError, EncodeError, GenServer, sendable
+from barrel_p2p.term import stored
 from barrel_p2p.term.codec import Codec
 from harness.term.structs import ISO, struct
 from harness.term.versions import release as release
@@ -35,19 +38,105 @@ QUOTA = """
 """
 
 
+HEADS = ["@dataclass\nclass Quota", "@dataclass(slots=True)\nclass Quota", "class Quota(msgspec.Struct)"]
+CHANGES = ["self.left = [100]", "self.left = None", "self.left.clear()", "for each in self.left: each.append(1)"]
+
+
 @pytest.mark.parametrize("travel", [sent, saved])
-@pytest.mark.parametrize("head", ["@dataclass\nclass Quota", "class Quota(msgspec.Struct)"])
-@pytest.mark.parametrize(
-    ("statement", "warnings"),
-    [("self.left = [100]", 1), ("self.left = None", 1), ("self.left.clear()", 1), ("self.left = list(self.left)", 0)],
-)
-def test_one_warning_names_a_field_that_its_class_changes(release, caplog, travel, head, statement, warnings):
+@pytest.mark.parametrize("head", HEADS)
+@pytest.mark.parametrize("statement", CHANGES)
+def test_an_object_that_its_class_would_change_is_refused(release, travel, head, statement):
     quota = release(QUOTA.format(head=head, statement=statement)).Quota([])
-    quota.left = ["secret"]
-    travel([quota, quota])
-    travel(quota)
-    assert caplog.text.count("shop:Quota has changed its field 'left'") == warnings
+    quota.left = [["secret"]]
+    with pytest.raises(EncodeError, match=r"at \[0\]: this Quota .* changes its field 'left'") as refusal:
+        travel([quota])
+    assert "secret" not in str(refusal.value)
+    assert quota.left == [["secret"]]
+
+
+@pytest.mark.parametrize("head", HEADS)
+def test_an_object_that_its_class_would_refuse_is_refused(release, head):
+    quota = release(QUOTA.format(head=head, statement="if self.left: raise ValueError(self.left)")).Quota("")
+    quota.left = "secret"
+    with pytest.raises(EncodeError, match="raises ValueError") as refusal:
+        saved(quota)
+    assert "secret" not in str(refusal.value)
+
+
+@pytest.mark.parametrize("head", HEADS)
+@pytest.mark.parametrize("statement", ["self.left = sorted(self.left)", "self.left = self.left or [os.urandom(4)]"])
+def test_a_class_may_normalize_and_fill_what_arrives(release, caplog, head, statement):
+    shop = release("import os" + QUOTA.format(head=head, statement=statement))
+    for quota in shop.Quota([]), shop.Quota([2, 1]):
+        assert sent(quota) == saved(quota) == quota
+    assert not caplog.messages
+    assert sent(struct("Shop.Quota", left=[2, 1] if "sorted" in statement else [])).left not in ([2, 1], [])
+
+
+@pytest.mark.parametrize("head", HEADS)
+def test_one_warning_names_a_field_of_another_writer_that_the_class_changes(release, caplog, head):
+    release(QUOTA.format(head=head, statement="self.left = None"))
+    sent([struct("Shop.Quota", left=["secret"])] * 2)
+    assert caplog.text.count("shop:Quota has changed its field 'left'") == 1
     assert "secret" not in caplog.text
+
+
+NESTED = """
+runs = []
+
+@sendable("Shop.Line")
+@dataclass
+class Line:
+    cents: int
+    def __post_init__(self):
+        runs.append("line")
+
+@sendable("Shop.Order")
+@dataclass
+class Order:
+    lines: dict[str, Line]
+    has_tax: bool
+    def __post_init__(self):
+        runs.append("order")
+        for line in self.lines.values():
+            line.cents += self.has_tax
+"""
+
+
+def test_the_sender_runs_the_code_of_each_object_once_and_on_copies(release):
+    shop = release(NESTED)
+    order = shop.Order({"tea": shop.Line(100)}, has_tax=False)
+    shop.runs.clear()
+    CODEC.encode(order)
+    assert shop.runs == ["order", "line"]
+    order.has_tax = True
+    with pytest.raises(EncodeError, match="changes its field 'lines'"):
+        CODEC.encode(order)
+    assert order.lines["tea"].cents == 100
+
+
+def test_the_trial_runs_no_dump_and_leaves_an_array_alone(release):
+    numpy = pytest.importorskip("numpy")
+
+    class Reader(io.BytesIO):
+        pass
+
+    shop = release(QUOTA.format(head=HEADS[0], statement="self.left = [self.left[0], self.left[1].copy()]"))
+    sendable("Shop.Reader", dump=lambda reader: {"data": reader.read()}, load=lambda fields: fields["data"])(Reader)
+    data, array = sent(shop.Quota([Reader(b"tea"), numpy.arange(3)])).left
+    assert (data, list(array)) == (b"tea", [0, 1, 2])
+
+    quota = release(QUOTA.format(head=HEADS[0], statement="self.left *= 2")).Quota(numpy.arange(3))
+    with pytest.raises(EncodeError):
+        sent(quota)
+    assert list(quota.left) == [0, 2, 4]
+
+
+def test_an_object_with_code_that_holds_itself_is_refused(release):
+    quota = release(QUOTA.format(head=HEADS[0], statement="pass")).Quota([])
+    quota.left.append(quota)
+    with pytest.raises(EncodeError, match="holds itself"):
+        Codec(max_depth=12).encode(quota)
 
 
 WITHOUT_EQUALITY = """
@@ -73,8 +162,8 @@ def test_a_copy_of_an_object_without_equality_is_no_change(release, caplog, trav
     assert "has changed" not in caplog.text
 
     bill.prices[0].cents = 101
-    travel(bill)
-    assert "shop:Bill has changed its field 'prices'" in caplog.text
+    with pytest.raises(EncodeError, match="changes its field 'prices'"):
+        travel(bill)
 
 
 def test_the_order_within_a_copied_set_is_no_change(release, caplog):
@@ -104,17 +193,43 @@ VALIDATOR = """
 """
 
 
-@pytest.mark.parametrize("source", [OWN_INIT, WITH_PYDANTIC + VALIDATOR])
-def test_code_of_an_unregistered_class_runs_with_one_warning(release, caplog, source):
-    price = release("import pydantic" + source).Price(5)
-    data = CODEC.encode_stored(price)
-    assert sent(price) == saved(price) == price
-    [warning] = caplog.messages
-    assert "sendable('shop:Price')" in warning
+LATE_VALIDATOR = """
+@pydantic.dataclasses.dataclass
+class Price:
+    cents: "Cents"
 
-    shop = release("import pydantic\n@sendable('shop:Price')" + source)
-    assert CODEC.decode_stored(data) == shop.Price(5)
-    assert caplog.messages == [warning]
+def check(cents):
+    return cents
+
+Cents = Annotated[int, pydantic.AfterValidator(check)]
+"""
+
+
+@pytest.mark.parametrize("source", [OWN_INIT, WITH_PYDANTIC + VALIDATOR, LATE_VALIDATOR])
+def test_code_of_an_unregistered_class_never_runs(release, source):
+    data = CODEC.encode_stored(release("@dataclass\nclass Price: cents: int").Price(5))
+    imports, line = "import pydantic\nfrom typing import Annotated\n", "sendable('shop:Price')"
+    shop = release(imports + source)
+    held = CODEC.decode(data)
+    assert type(held) is dict and data.startswith(CODEC.encode(held))
+    with pytest.raises(EncodeError, match=re.escape(line)):
+        sent(shop.Price(5))
+    for read in lambda: CODEC.decode_stored(data), lambda: stored.copy_held(CODEC, [held]):
+        with pytest.raises(DecodeError, match=re.escape(line)):
+            read()
+
+    shop = release(f"{imports}@{line}{source}")
+    assert CODEC.decode_stored(data) == stored.copy_held(CODEC, held) == shop.Price(5)
+
+
+def test_a_validator_is_found_that_is_defined_after_the_first_message(release):
+    head, tail = LATE_VALIDATOR.split("def check")
+    shop = release("import pydantic\nfrom typing import Annotated\n" + head)
+    message = {Atom("__struct__"): Atom("shop:Price"), Atom("cents"): 5}
+    assert sent(message) == message
+    exec("def check" + tail, vars(shop))
+    assert shop.Price(5).cents == 5
+    assert sent(message) == message
 
 
 def test_the_checks_of_pydantic_itself_need_no_registration(release, caplog):

@@ -38,6 +38,7 @@ from barrel_p2p.support.tasks import start_task
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.node_name import has_ephemeral_name
+from barrel_p2p.term.tolerance import unchecked
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.reminders")
@@ -165,9 +166,13 @@ class Copy(NodeService):
     def prepare(self, operation: Put | Remove) -> Entry:
         """Check a write. Raises ValueError if it is too large, or if there is no room."""
         try:
-            return self._state.prepare(operation, self.context.wall_ms())
+            return self._prepare(operation)
         except MapFull:
             raise ValueError("the reminder isn't set: the cluster has too many reminders already") from None
+
+    def _prepare(self, operation: Put | Remove) -> Entry:
+        """The caller of ``remind`` has heard already whether its payload arrives whole."""
+        return unchecked(self._state.prepare, operation, self.context.wall_ms())
 
     async def write(self, operation: Put | Remove) -> None:
         """Write to the disk, then to memory, then to other nodes, and wait for the flush."""
@@ -196,14 +201,14 @@ class Copy(NodeService):
     def put(self, key: Any, at_ms: int, payload: Any, version: Any = None) -> None:
         """Write without waiting for the disk. Raises ValueError if there is no room."""
         value = (at_ms, payload, version) if version else self.value(at_ms, payload)
-        self._commit(self._state.prepare(Put(key, value), self.context.wall_ms()))
+        self._commit(self._prepare(Put(key, value)))
         self._confirm_soon()
 
     def set_again(self, entry: Entry) -> None:
         """Bring back a reminder that has fired. It needs a new stamp, because other nodes have seen the old one."""
         self.begun.discard(entry)
         try:
-            self._commit(self._state.prepare(Put(entry.key, entry.value), self.context.wall_ms()))
+            self._commit(self._prepare(Put(entry.key, entry.value)))
         except (MapFull, MessageTooLarge) as error:
             log.error("a reminder that its subscriber has not read is lost: %s", error)
         self._confirm_soon()

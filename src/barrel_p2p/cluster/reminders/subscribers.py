@@ -20,11 +20,13 @@ from barrel_p2p.cluster.reminders.kinds import OURS, is_parked, token
 from barrel_p2p.cluster.reminders.runs import BACKOFF, PER_TURN, Job
 from barrel_p2p.cluster.reminders.work import Work
 from barrel_p2p.distribution.channel import Channel
+from barrel_p2p.errors import DecodeError
 from barrel_p2p.process.process import DEAD, Process
 from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.registry.service import RegistryService
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.term.keys import term_key
+from barrel_p2p.term.stored import copy_held
 from barrel_p2p.term.types import Atom
 
 KIND: Final = f"{OURS}subscribers"
@@ -109,8 +111,7 @@ class Delivery(Work):
         if self._is_for_function(entry.key):  # a node with the function will park it
             return BACKOFF.longest
         if self._listens():
-            self._fire(entry)
-            return None
+            return None if self._fire(entry) else BACKOFF.longest
         for node in owners(listeners, partition(entry.key), 1):
             self._context.send(node, LISTENERS, (FIRE, entry.key, token(entry)), dial=True)
         return ANSWER_S
@@ -124,15 +125,20 @@ class Delivery(Work):
                     if entry is not None and token(entry) == number and not self._is_for_function(entry.key):
                         self._fire(entry)
 
-    def _fire(self, entry: Entry) -> None:
-        codec = self._context.codec
-        message = (EVENT, *codec.decode(codec.encode((entry.key, entry.value[1]))), token(entry))
+    def _fire(self, entry: Entry) -> bool:
+        """Return whether the subscribers have got the reminder. Otherwise it stays stored."""
+        try:
+            message = (EVENT, *copy_held(self._context.codec, (entry.key, entry.value[1])), token(entry))
+        except DecodeError as error:
+            self._context.runtime.once.warning("a reminder waits, because this node %s", str(error), cause=str(error))
+            return False
         if len(self._sent) > 2 * sum(map(len, self._watched.values())) + SPARE:
             self._sent = self._sent_among(message for mailbox in self._watched.values() for message in mailbox)
         self._sent[entry.index] = (message, entry)
         self.subscribers.tell(message)
         self._copy.begun.add(entry)
         self._copy.remove_fired(entry)
+        return True
 
     # --- reminders that nobody has read -------------------------------------------------------------------------------
 

@@ -20,6 +20,7 @@ from barrel_p2p.cluster.reminders.timetable import MAKE_UP_MS, Timetable
 from barrel_p2p.replication import hlc
 from barrel_p2p.support.shown import shown
 from barrel_p2p.term.keys import term_key
+from barrel_p2p.term.stored import copy_held
 
 log = logging.getLogger("barrel_p2p.reminders")
 
@@ -86,9 +87,13 @@ class Handler(Work):
         if not is_parked(entry):
             self._copy.put(entry.key, parked(at_ms, self._context.calendar.wall_ms()), payload, version)
             return None
-        codec = self._context.codec
-        key, payload = codec.decode(codec.encode((entry.key, payload)))  # the function may change its copy
-        function = partial(self._function, key, payload, token(entry))
+        key = entry.key
+
+        def function() -> Any:
+            # The function may change its copy. If there is none, this run fails, and the reminder stays.
+            own_key, own_payload = copy_held(self._context.codec, (key, payload))
+            return self._function(own_key, own_payload, token(entry))
+
         self._copy.begun.add(entry)
         return Call(f"the reminder {shown(key, 200)}", function, partial(self._copy.remove_done, key, token(entry)))
 

@@ -59,7 +59,7 @@ class Draining(EntityProcess, Protocol):
     def takes_messages(self) -> bool: ...
     def open_calls(self) -> dict[bytes, str]: ...
     def wake(self) -> None: ...
-    async def save(self, state: Any) -> None: ...
+    async def save_handoff(self, state: Any) -> None: ...
 
 
 class DrainingHost(Protocol):
@@ -189,7 +189,7 @@ class Drain:
             if isawaitable(state):
                 state = await state
             if state is not NOREPLY:
-                await entity.save(state)
+                await entity.save_handoff(state)
         except BaseException as error:
             if is_unwinding(error, entity.process, cancels):
                 raise

@@ -11,6 +11,7 @@ from typing import Any, Final
 from barrel_p2p.errors import EncodeError
 from barrel_p2p.overlay.plumtree.events import Gossip, Graft, IHave, Message, Prune
 from barrel_p2p.term.codec import Codec
+from barrel_p2p.term.tolerance import passing_on
 from barrel_p2p.term.types import Atom
 
 TAG: Final = Atom("$barrel_p2p_plumtree")
@@ -89,7 +90,7 @@ class PlumtreeWire:
         if not isinstance(body[2], Atom):
             return "tag is not an atom"
         try:
-            packed = self._codec.encode(body[3])
+            packed = passing_on(self._codec.encode, body[3])
             return Gossip(id, body[2], body[3], len(packed), packed)
         except EncodeError:  # such as a fun in a format that no node reads any more
             return "payload that can't be passed on"
