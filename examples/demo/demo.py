@@ -50,7 +50,7 @@ async def overlay(cluster: LocalCluster) -> None:
 
 async def setting(cluster: LocalCluster) -> None:
     """A setting in a replicated map reaches all twelve nodes"""
-    maps = [node.maps.open("settings") for node in cluster.nodes]
+    maps = [await node.maps.aopen("settings") for node in cluster.nodes]
     maps[0]["model"] = "large"
     say("ann sets 'model' to 'large'")
     for settings in maps:

@@ -18,7 +18,7 @@ prices = Prices.at(PRICES, node)
 async def lifespan(app):
     async with node:
         export_observer(node)
-        node.maps.open("flags", persist=True)
+        await node.maps.aopen("flags", persist=True)
         yield
 
 
@@ -38,7 +38,8 @@ async def wish(item: str):
 
 @app.put("/sale")
 async def sale(on: bool):
-    node.maps.open("flags")["sale"] = on
+    flags = await node.maps.aopen("flags")
+    flags["sale"] = on
     return {"sale": on}
 
 

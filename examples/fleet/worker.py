@@ -18,7 +18,7 @@ log = logging.getLogger("worker")
 class Worker(Prices):
     async def init(self, node):
         self.home = str(node.name)
-        self.flags = node.maps.open("flags")
+        self.flags = await node.maps.aopen("flags")
         await asyncio.sleep(1)  # stands for loading a model; no call arrives meanwhile
         self.cents = {"tea": 400, "coffee": 700}
         self.wishes = Counter()

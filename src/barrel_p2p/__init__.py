@@ -30,7 +30,7 @@ __getattr__, __dir__, __all__ = exports(
             EncodeError Exit ExitReason FlushError HandshakeError InternalError LockLost MapClosed MessageTooLarge
             MigrationDisabled
             MigrationError MigrationTimeout NameTaken NodeDown NoProc NotConnected NotDialer
-            NotInProcess NotSupported Overloaded ProtocolError ReceiveConflict Refused RemoteError StaleEpoch
+            NotInProcess NotSupported NotSynced Overloaded ProtocolError ReceiveConflict Refused RemoteError StaleEpoch
             StartError StateUnavailable
             StoreError StreamClosed StreamError StreamLost StreamRefused StreamReset StreamStopped
             WorkerDied

@@ -32,6 +32,7 @@ from barrel_p2p.errors import (
     NotDialer as NotDialer,
     NotInProcess as NotInProcess,
     NotSupported as NotSupported,
+    NotSynced as NotSynced,
     Overloaded as Overloaded,
     ProtocolError as ProtocolError,
     ReceiveConflict as ReceiveConflict,

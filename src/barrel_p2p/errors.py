@@ -62,6 +62,10 @@ class NameTaken(BarrelError):
     """``register`` failed, because the name is in use or the process already has a name."""
 
 
+class NotSynced(BarrelError):
+    """``setdefault`` can't tell whether a key is missing, because the map has not caught up. Nothing was set."""
+
+
 class MapClosed(BarrelError):
     """A replicated map was used after the map or its node was closed."""
 
@@ -86,7 +90,10 @@ class StoreError(BarrelError, OSError):
 
 
 class FlushError(BarrelError):
-    """No other member is known to have this node's writes to a map. They stay, and may still reach other nodes."""
+    """No other member is known to have this node's writes to a map. They may still reach other nodes.
+
+    ``flush`` raises it, and the writes stay in the map. A client also raises it at the end of its block.
+    """
 
     reason: Literal["no_holder", "refused", "timeout"]
     """No other living member has the map open, a member has refused a write, or no member has answered in time."""

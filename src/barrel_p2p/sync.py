@@ -12,7 +12,7 @@ from concurrent.futures import Future
 from contextvars import Context, copy_context
 from typing import Any, Final, Self, TypeVar, Unpack
 
-from barrel_p2p.errors import ConfigError
+from barrel_p2p.errors import ConfigError, FlushError
 from barrel_p2p.node.client import JOIN_S, await_services_and_groups
 from barrel_p2p.node.client import Client as AsyncClient
 from barrel_p2p.node.config.node_options import NodeOptions
@@ -73,8 +73,12 @@ class Client:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *exception: object) -> None:
-        self.close()
+    def __exit__(self, kind: type[BaseException] | None, *exception: object) -> None:
+        try:
+            self.close()
+        except FlushError:
+            if kind is None:  # Otherwise it would hide the error of the block.
+                raise
 
     def call(self, to: Any, request: Any, timeout: float | None = 5.0) -> Any:
         """Send a request to a server and wait for the reply. Arguments and errors are those of ``barrel_p2p.call``.
@@ -121,9 +125,15 @@ class Client:
         return self._running().started.result()
 
     def close(self) -> None:
-        """Deliver the last messages and stop the node. Running calls fail. A later use starts a new node."""
+        """Deliver the last messages and stop the node. Running calls fail. A later use starts a new node.
+
+        Raises:
+            FlushError: No member has taken the client's writes to a map.
+        """
         if (thread := self._threads.get(os.getpid())) is not None:
             thread.close()
+            if thread.loss is not None:
+                raise thread.loss
 
     def _new_node(self) -> Node:
         return AsyncClient(**self._options) if self._name is None else Node(self._name, **self._options)
@@ -182,6 +192,7 @@ class _NodeThread(threading.Thread):
         self._loop: asyncio.AbstractEventLoop | None = None  # while it takes work
         self._closing = asyncio.Event()
         self._loop_thread: int | None = None
+        self.loss: FlushError | None = None  # which the end of the node has raised
 
     def begin(self) -> None:
         try:
@@ -213,6 +224,8 @@ class _NodeThread(threading.Thread):
         self._on_end()
         if not self.started.done():
             self.started.set_exception(error)
+        elif isinstance(error, FlushError):
+            self.loss = error
         elif error is not None:
             raise error
 

@@ -169,18 +169,6 @@ async def test_the_block_of_a_stopped_node_learns_that_nobody_sees_it(cluster, c
         node.registry.register("service")
 
 
-@story
-async def test_a_map_of_a_stopped_node_does_not_wait_for_its_cluster(world):
-    host = await world.start("alice", contact_nodes=[world.host("absent").name])
-
-    async def clean_up():
-        await host.node.stop()
-        await host.node.maps.open("late").synced()
-
-    async with asyncio.timeout(60):
-        await host.run(clean_up)
-
-
 @pytest.mark.slow
 async def test_operations_refuse_other_threads(caplog):
     bench = Bench(None, caplog)

@@ -209,7 +209,8 @@ async def test_loops_end_with_their_map_or_their_node(node):
         settings.watch("x")
     await node.stop()
     assert [len(await reader) for reader in readers] == [1, 1, 1, 1, 0, 1]
-    assert [await collect(watch) for watch in all_watches(node)] == [[]] * 6
+    watches = [table.watch("x") for table in (node.registry, node.groups, node.election)]
+    assert [await collect(watch) for watch in (*watches, node.watch_members())] == [[]] * 4
 
 
 @story

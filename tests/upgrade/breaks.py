@@ -40,6 +40,7 @@ BREAKS = (
             "simulation/process/test_lifespan.py::test_the_cleanup_comes_last_and_before_the_caller_learns_of_the_end[shutdown",
         ),
     ),
+    Break("`await node.maps.aopen(name)`"),
     # Nodes and their options
     Break("a node without a secret, whose name"),
     Break("a node, client or command without a secret"),
@@ -59,6 +60,12 @@ BREAKS = (
         tests=("simulation/pubsub/test_pubsub.py::test_a_message_that_is_published_after_the_stop_is_counted",),
     ),
     Break("a pool's server that starts within `hold_readiness`"),
+    Break(
+        "a child on another node",
+        tests=(
+            "simulation/process/test_early_ends.py::test_a_child_on_another_node_gets_more_than_five_seconds_only_if_it_traps_exits[False]",
+        ),
+    ),
     Break("a start with arguments"),
     Break("a start with `name=`"),
     Break(
@@ -77,6 +84,24 @@ BREAKS = (
     Break("a dataclass object with an attribute"),
     Break("a subclass of `list` or `dict`", tests=("unit/term/test_containers.py::test_other_items_get_one_warning",)),
     Break("a `dict` for an annotated class"),
+    Break(
+        "a change inside a list, dict or set",
+        tests=("cluster/maps/test_maps.py::test_a_value_is_nobodys_but_the_maps",),
+        programs={"docs/reference/maps.md:82": ('carts["ann"].append', 'carts["ann"].copy().append')},
+    ),
+    Break(
+        "`setdefault` of a missing key",
+        tests=("cluster/maps/test_maps.py::test_a_map_is_a_dict_with_erlangs_keys",),
+    ),
+    Break(
+        "a lookup in a map with an `Atom`",
+        programs={"docs/reference/maps.md:113": ("load.get(node.name)", "load.get(str(node.name))")},
+    ),
+    Break(
+        "a map that is opened after",
+        tests=("guarantees/test_watches.py::test_loops_end_with_their_map_or_their_node",),
+    ),
+    Break("a client whose writes to a map"),
     # Entities
     Break("a backup onto"),
     # Names that were deprecated

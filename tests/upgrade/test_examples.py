@@ -300,7 +300,8 @@ def distinct() -> Iterator[Any]:
 def upgraded(program: Program) -> Program:
     """The program with the changes that the changelog asks of it."""
     files = program.files
-    for old, new in (each.programs[key(program)] for each in BREAKS if key(program) in each.programs):
+    changes = (each.programs.get(program.place, each.programs.get(key(program))) for each in BREAKS)
+    for old, new in filter(None, changes):
         assert any(old in source for source in files.values())
         files = {name: source.replace(old, new) for name, source in files.items()}
     return replace(program, files=files)

@@ -105,7 +105,7 @@ async def _change(node: Node, copy: ReplicatedMap, key: Any, value: Any) -> Atom
         if not is_unchanged:  # A member keeps an old value, even if a new validator or limit would refuse it.
             raise Refused(str(error)) from None
     finally:
-        node.maps.close(copy.name)  # Otherwise the stop would deliver a change that has failed.
+        node._service(MapsService).close(copy.name, delivers=False)  # A change that has failed must not arrive later.
     return copy._flushing.member
 
 

@@ -25,7 +25,7 @@ class Maps:
 
     ::
 
-        prices = node.maps.open("prices")
+        prices = await node.maps.aopen("prices")
         prices["apple"] = 3
     """
 
@@ -46,7 +46,7 @@ class Maps:
         max_value_bytes: int = MAX_VALUE_BYTES,
         max_bytes: int = MAX_BYTES,
     ) -> ReplicatedMap:
-        """Open a map on this node.
+        """Open a map on this node without waiting for its data. Prefer ``aopen`` wherever you can await.
 
         ::
 
@@ -76,6 +76,7 @@ class Maps:
         Raises:
             ConfigError: The name or an option is invalid, the map is open with other options, or its file can't be
                 opened. The file of a later release is refused, and stays unchanged.
+            NotConnected: The node has stopped.
         """
         _refuse_positional(misplaced)
         atom = _map_name(name)
@@ -98,20 +99,27 @@ class Maps:
         return self._service.opened[atom][0]
 
     async def aopen(self, name: str, *misplaced: Never, **options: Any) -> ReplicatedMap:
-        """Open a map as ``open`` does, but in steps, so that reading a large file doesn't block the event loop.
+        """Open a map as ``open`` does, and wait until it has caught up with the cluster.
 
         ::
 
             sessions = await node.maps.aopen("sessions", persist=True)
 
+        It returns at the latest ten seconds after the map was opened, so a node that is cut off goes on with the data
+        that it has. ``synced`` waits without a limit. A large file is read in steps, which don't block the event loop.
+
         Raises:
             ConfigError: As for ``open``.
+            NotConnected: The node has stopped.
             MapClosed: The map was closed meanwhile.
         """
         _refuse_positional(misplaced)
         atom = _map_name(name)
+        if self._service.is_stopped:
+            await asyncio.sleep(0)  # A loop that retries must not hold the event loop.
         for _ in self._service.steps_to_open(atom, MapOptions(**options)):
             await asyncio.sleep(0)
+        await self._service.await_catch_up(atom)
         if atom not in self._service.opened:
             raise MapClosed(f"the map {atom} was closed while it was being opened")
         return self._service.opened[atom][0]
@@ -119,7 +127,7 @@ class Maps:
     def close(self, name: str) -> None:
         """Close a map on this node. Other nodes go on, and a copy on disk stays.
 
-        Nothing happens if the map is not open.
+        The node delivers the map's last writes in the background. Nothing happens if the map is not open.
         """
         self._service.close(_map_name(name))
 

@@ -8,6 +8,8 @@ The version vector keeps removed values from coming back, see ``replication.vers
 true only if all rows are there. So it is written after the rows that it covers. It is thrown away if a row may be
 missing: after a power failure, if a row is damaged, or if a row could not be written. ``vector_notes`` has its layout.
 
+A file has the note ``behind`` until its map has caught up for the first time. A file that has lost rows gets it again.
+
 The id of a row is the ``key_bytes`` of its key. The first build of 0.1.0 made other ids under the same version, and
 its second build wrote its rows beside those. So a key may have two rows, and the removal of the key would
 delete only one. ``load`` merges all rows of a key, and then replaces them by one row with the right id. The result is
@@ -38,6 +40,7 @@ from barrel_p2p.term.tolerance import passing_on
 log = logging.getLogger("barrel_p2p.maps")
 
 MAP_FORMAT: Final = Format("maps", version=1)
+BEHIND_NOTE: Final = "behind"
 ROWS_AT_ONCE: Final = 100  # that are read in one step; takes one to three milliseconds
 TICK_S: Final = 30.0  # between two writes of the version vector, and two attempts at rows that the disk refused
 
@@ -46,6 +49,9 @@ class MapFile:
     """The file of one map. ``load`` puts what it holds into ``state``, and must come first.
 
     A damaged file is set aside, and what could be read is kept.
+
+    Attributes:
+        is_behind: The rows have never been those of a copy that has caught up.
 
     Raises:
         ConfigError: The file can't be read, written or migrated, or a later release made it.
@@ -60,6 +66,8 @@ class MapFile:
         self._unwritten: dict[bytes, Any] = {}  # keys by row, of what the disk refused
         self._batch: dict[bytes, Any] | None = None  # likewise, of what ``batch`` will write
         self._timer: Timer | None = None
+        self._is_closed = False
+        self.is_behind = True
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -96,12 +104,16 @@ class MapFile:
                 refused += sum(self._state.restore(chain([first], islice(rest, ROWS_AT_ONCE)), None, now).values())
                 yield
             vector = self._vector.read()
+            is_new = vector is None and not self._state.map
+            with store.database(writes=False):
+                self.is_behind = is_new or store.note(BEHIND_NOTE) is not None
         except StoreError as error:
             self._begin_anew(error)
             misplaced.clear()
             trustworthy = False
         lost = len(store.damaged) + undecodable + refused
         if lost:
+            self.is_behind = True
             log.error("%s: %d rows are damaged, the map gets them back from other nodes", store.path, lost)
         if not trustworthy:
             log.warning("%s: the last writes may be missing, the map gets them back from other nodes", store.path)
@@ -136,7 +148,10 @@ class MapFile:
         self._store = self._store.begin_anew(error)
         self._vector = VectorNotes(self._context, self._state, self._store)
         self._unwritten.clear()
-        self._store.write([self._row(entry) for entry in self._state.map.entries()])
+        self._store.write([self._row(entry) for entry in self._state.map.entries()], notes=[self._behind_note()])
+
+    def _behind_note(self) -> tuple[str, bytes | None]:
+        return BEHIND_NOTE, b"true" if self.is_behind else None
 
     def _write(self, rows: Rows, *, delete: Collection[bytes] = (), notes: Notes = ()) -> None:
         """Write to the store. A file that turns out to be damaged is replaced."""
@@ -195,7 +210,9 @@ class MapFile:
                 raise
 
     def update(self, keys: Iterable[Any]) -> None:
-        """Bring the rows of some keys up to date with the map."""
+        """Bring the rows of some keys up to date with the map. Its replica may outlast the file."""
+        if self._is_closed:
+            return
         rows = {key_bytes(term_key(key)): key for key in keys}
         try:
             self._update(rows)
@@ -218,8 +235,13 @@ class MapFile:
             self._write(rows, delete=delete, notes=[(VECTOR_NOTE, None)])
             return
         vector = self._vector  # If the write replaces the file, the new one still needs all archived rows.
-        self._write(rows, delete=delete, notes=vector.changes())
+        self._write(rows, delete=delete, notes=[*vector.changes(), self._behind_note()])
         vector.written()
+
+    def note_caught_up(self) -> None:
+        if self.is_behind:
+            self.is_behind = False
+            self._catch_up()
 
     def _tick(self) -> None:
         self._timer = self._context.call_at(self._context.now() + TICK_S, self._tick)
@@ -245,6 +267,7 @@ class MapFile:
 
     def close(self) -> None:
         """Write the rest and close the file."""
+        self._is_closed = True
         if self._timer is not None:
             self._timer.cancel()
         if self._timer is not None or not self._store.trustworthy:  # else it is half read, and the file knows more

@@ -55,6 +55,11 @@ class Flushing:
         self._confirmed_pass = 0  # the latest one that has succeeded
         self._obstacle = ""  # what the latest pass has waited for
 
+    def inherit(self, entry: Entry) -> None:
+        """Count a write of an earlier opening as unconfirmed."""
+        self._since = min(self._since, entry.stamp)
+        self.written.add(bucket_of(entry))
+
     async def flush(self, timeout: float | None) -> None:
         """Return when the earlier writes are confirmed, or the map is closed."""
         earlier_passes = self._passes

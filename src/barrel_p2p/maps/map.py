@@ -3,18 +3,33 @@
 ``replication.map_state`` holds the state that merges. Reads look straight into its dict of live entries, whose keys are
 the ``term_key`` of the user's keys. The key is cheap for the usual types. Bytes and atoms are their own ``term_key``,
 and a str has its UTF-8 bytes.
+
+The first read of a value replaces it in its entry by its read-only form. So later reads need no copy, the map holds
+each value only once, and a node pays nothing for the values that it never reads.
 """
 
 from __future__ import annotations
 
+import asyncio
 from _thread import get_ident
-from collections.abc import Hashable, ItemsView, Iterable, Iterator, Mapping, MutableMapping, Sequence, ValuesView
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import (
+    Awaitable,
+    Callable,
+    Hashable,
+    ItemsView,
+    Iterable,
+    Iterator,
+    Mapping,
+    MutableMapping,
+    Sequence,
+    ValuesView,
+)
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
 from typing import Any, Final, Never, NoReturn, TypeVar, overload
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.errors import MapClosed
+from barrel_p2p.errors import MapClosed, NotConnected, NotSynced
 from barrel_p2p.maps.disk import MapFile
 from barrel_p2p.maps.flushing import Flushing
 from barrel_p2p.maps.former import FormerEntries
@@ -29,9 +44,13 @@ from barrel_p2p.replication.entry import BUCKET_SHIFT, Entry
 from barrel_p2p.replication.map_state import MapState, Remove
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.service import Replication
-from barrel_p2p.replication.wire import PART_ENTRIES, delta_slices
+from barrel_p2p.replication.wire import PART_ENTRIES, delta_parts, delta_slices
+from barrel_p2p.support.shown import shown
 from barrel_p2p.support.slices import in_slices
 from barrel_p2p.term.keys import encode_number, term_key
+from barrel_p2p.term.read_only import SHARED, can_be_shared, is_read_only, read_only
+from barrel_p2p.term.stored import copy_held
+from barrel_p2p.term.tolerance import unchecked
 from barrel_p2p.term.types import Atom, Pid, Port, Reference
 
 PREFIX: Final = "barrel_p2p_map_replica$"  # of the replica's name, as in the Erlang library
@@ -44,6 +63,8 @@ STEP: Final = 50
 
 #: Immutable types, whose values need no copy.
 _FIXED: Final = frozenset({int, str, bytes, Atom, float, bool, type(None), Pid, Reference, Port})
+
+_MISSING: Final = object()
 
 Default = TypeVar("Default")
 
@@ -72,18 +93,18 @@ class MapStatistics:
 @loop_only("_context.runtime", but="get items statistics values")
 @cooperative("_context.runtime")
 class ReplicatedMap(MutableMapping[Key, Value]):
-    """A map that is shared by all nodes that open it. ``node.maps.open`` returns one.
+    """A map that is shared by all nodes that open it. ``node.maps.aopen`` returns one.
 
     ::
 
-        m: ReplicatedMap[str, int] = node.maps.open("prices")
+        m: ReplicatedMap[str, int] = await node.maps.aopen("prices")
         m["apple"] = 3
         m.get("pear", 0)
 
     The types are optional, and only type checkers read them. A map differs from a dict in these points:
 
     - Keys are compared as Erlang terms. ``1``, ``1.0`` and ``True`` are three keys. ``"a"`` and ``b"a"`` are one.
-    - Values are copied when they are put and when they are read. ``m["k"].append(1)`` therefore changes nothing.
+    - The lists, dicts and sets in a value are read-only. Write ``m["k"] += [1]`` instead of ``m["k"].append(1)``.
     - Writes of other nodes appear while this node awaits something. The last writer of a key wins.
     """
 
@@ -108,6 +129,10 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         self._watches: MapWatches | None = None  # until the first watch, so that writes pay nothing for them
         self._file = file
         self._syncing = syncing
+        self._waits: dict[asyncio.Timeout, None] = {}
+        self._inherited: list[Entry] = []
+        self._has_caught_up = False
+        self._trusts_file = file is not None and not file.is_behind  # So a device can start offline.
         self._context = context
         self._unsent: dict[Hashable, Entry] = {}  # written, and not broadcast yet
         self._former = FormerEntries(name, state)
@@ -134,11 +159,21 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         else:
             index = self._index(key)
         try:
-            value: Value = self._view[index].value
+            entry = self._view[index]
         except KeyError:
             self._check_miss(key)
             raise KeyError(key) from None
-        return value if value.__class__ in _FIXED else self._copy(value)
+        value: Value = entry.value
+        return value if value.__class__ in SHARED else self._read(entry)
+
+    def _read(self, entry: Entry) -> Any:
+        value = entry.value
+        if value.__class__ in SHARED or is_read_only(value):
+            return value
+        if not can_be_shared(value):
+            return read_only(self._copy_held(value))
+        value = entry.value = read_only(value)
+        return value
 
     @overload  # Only ``Any`` matches ``Never``. A map without types must return ``Any``, and not ``Any | None``.
     def get(self: ReplicatedMap[Any, Never], key: Key, default: Any = None) -> Any: ...
@@ -158,7 +193,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         if entry is None:
             self._check_miss(key)
             return default
-        return self._copy(entry.value)
+        return self._read(entry)
 
     def __contains__(self, key: object) -> bool:
         if self._index(key) in self._view:
@@ -175,11 +210,14 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         else:
             return
         if equal is not None and isinstance(equal.key, str):
-            text = (
-                "a lookup in the map %s has missed an equal key, because an Atom and its text are two keys. "
-                "The name of a node is an Atom: use str(node.name) for writes and reads"
+            raise TypeError(
+                f"the map {self.name} has the key {shown(equal.key)} and not {shown(key)}, because an Atom and its "
+                "text are two keys. The name of a node is an Atom: use str(node.name) for both writes and reads"
             )
-            self._context.runtime.once.warning(text, self.name, cause=self.name)
+
+    def _check_twin(self, key: object) -> None:
+        if isinstance(key, str) and self._index(key) not in self._view:
+            self._check_miss(key)
 
     def _index(self, key: Any) -> Hashable:
         """Only keys with lists in them have a former form."""
@@ -199,7 +237,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         As with a dict, the map must not change meanwhile. A loop that awaits needs ``list(m)``. Another thread
         iterates over a snapshot.
         """
-        return (self._copy(entry.key) for entry in self._entries())
+        return (self._copy_held(entry.key) for entry in self._entries())
 
     def items(self) -> ItemsView[Key, Value]:
         """Return a view of the keys with their values."""
@@ -217,8 +255,8 @@ class ReplicatedMap(MutableMapping[Key, Value]):
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Mapping):
             return NotImplemented
-        absent = object()
-        return len(self) == len(other) and all(self.get(key, absent) == value for key, value in other.items())
+        found = ((self._find(key), value) for key, value in other.items())
+        return len(self) == len(other) and all(entry is not None and self._read(entry) == v for entry, v in found)
 
     def __repr__(self) -> str:
         state = "closed" if isinstance(self._view, _Closed) else f"{len(self._view)} entries"
@@ -243,6 +281,33 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         else:
             self._put(self._copy(key), self._copy(value))
 
+    def setdefault(self, key: Key, default: Any = None) -> Any:
+        """Return the value of a key. If the key is missing, set it to ``default`` first.
+
+        Raises:
+            NotSynced: The key is missing here, but the map has not caught up, so another node may have it.
+        """
+        if key not in self:
+            if not (self._has_caught_up or self._trusts_file or self._syncing.is_alone(self.name)):
+                raise NotSynced(
+                    f"the map {self.name} has not caught up, so setdefault could overwrite the value of another node. "
+                    "Call `await m.synced()` first"
+                )
+            self[key] = default
+        return self[key]
+
+    def pop(self, key: Key, default: Any = _MISSING) -> Any:
+        """Remove a key, and return its value as a copy that can be changed. A missing key gives ``default``."""
+        entry = self._find(key)
+        if entry is None:
+            self._check_miss(key)
+            if default is _MISSING:
+                raise KeyError(key)
+            return default
+        value = self._copy_held(entry.value)
+        self.discard(key)
+        return value
+
     def __delitem__(self, key: Key) -> None:
         """Remove a key. Raises KeyError if it has no value here."""
         if key not in self:
@@ -251,6 +316,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
 
     def discard(self, key: Key) -> None:
         """Remove a key, even if it has no value here. A value on its way from another node is removed, too."""
+        self._check_twin(key)
         key = self._copy(key)
         self._remove_key(key, term_key(key))
 
@@ -265,7 +331,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         if not self._view:
             raise KeyError("the map is empty")
         entry = next(reversed(self._view.values()))  # type: ignore[call-overload]  # it is a dict
-        pair = self._copy(entry.key), self._copy(entry.value)
+        pair = self._copy_held(entry.key), self._copy_held(entry.value)
         self._remove_key(entry.key, entry.index)
         return pair
 
@@ -349,6 +415,9 @@ class ReplicatedMap(MutableMapping[Key, Value]):
     def _copy(self, term: Any) -> Any:
         return term if term.__class__ in _FIXED else self._codec.decode(self._codec.encode(term))
 
+    def _copy_held(self, term: Any) -> Any:
+        return term if term.__class__ in _FIXED else copy_held(self._codec, term)
+
     # --- events -------------------------------------------------------------------------------------------------------
 
     def watch(self, key: Key) -> Watch[Value | None]:
@@ -365,6 +434,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         Raises:
             MapClosed: The map is closed already.
         """
+        self._check_twin(key)
         return self._open_watches().watch(self._copy(key), self._find)
 
     def watch_all(self) -> Watch[MapChange[Key, Value]]:
@@ -385,7 +455,8 @@ class ReplicatedMap(MutableMapping[Key, Value]):
     def _open_watches(self) -> MapWatches:
         self._check_open()
         if self._watches is None:
-            self._watches = MapWatches(self._context, self.name, self._replica, self._syncing, self._copy)
+            copy, read = self._copy_held, self._read
+            self._watches = MapWatches(self._context, self.name, self._replica, self._syncing, copy, read)
         return self._watches
 
     def _find(self, key: Key) -> Entry | None:
@@ -412,11 +483,14 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         for change in changes:
             if change.put:
                 assert change.new is not None
-                self._tell((_PUT, self._copy(change.key), self._copy(change.new.value)))
+                self._tell((_PUT, change.key, change.new.value))
             elif change.removed:
-                self._tell((_REMOVE, self._copy(change.key)))
+                self._tell((_REMOVE, change.key))
 
     def _tell(self, what: tuple[Any, ...]) -> None:
+        """No caller could take an error here, so the copy checks nothing."""
+        if not _FIXED.issuperset(map(type, what)):
+            what = tuple(unchecked(self._copy, part) for part in what)
         self._subscribers.tell((EVENT, self.name, what))
 
     # --- life ---------------------------------------------------------------------------------------------------------
@@ -435,8 +509,10 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             MapClosed: The map is closed, or is closed meanwhile.
             NotConnected: All contacts refuse this node, or a node does whose entries nobody else has.
         """
-        await self._syncing.catch_up(self.name, self._replica)
-        self._check_open()
+        await self._while_open(self._syncing.catch_up, self.name, self._replica)
+        self._has_caught_up = True
+        if self._file is not None:
+            self._file.note_caught_up()
 
     async def flush(self, timeout: float | None = 10.0) -> None:
         """Wait until another member has each write that this node has made since it opened the map.
@@ -456,22 +532,58 @@ class ReplicatedMap(MutableMapping[Key, Value]):
                 The writes stay in this copy. A refused write fails each ``flush`` until you replace or remove its key.
             MapClosed: The map is closed, or is closed meanwhile.
         """
+        await self._while_open(self._flushing.flush, timeout)
+
+    async def _while_open(self, wait: Callable[..., Awaitable[None]], *arguments: Any) -> None:
+        """A close interrupts the wait. The end of the replica would be too late, because it may linger."""
         self._check_open()
-        await self._flushing.flush(timeout)
+        with suppress(TimeoutError):
+            async with self._context.timeout(None) as limit:
+                self._waits[limit] = None
+                try:
+                    await wait(*arguments)
+                finally:
+                    del self._waits[limit]
         self._check_open()
 
     def statistics(self) -> MapStatistics:
         """Return the figures of this moment."""
         return MapStatistics(len(self), self._state.map.tombstones, dict(self._replica.machine.refused))
 
-    def _close(self) -> None:
+    def _close(self, *, by_stop: bool) -> None:
+        """Close the map for the program. Its replica runs until ``_end_replica``."""
         if self._watches is not None:
             self._watches.end()
+        self._watches = None
+        self._subscribers = Subscribers()
+        for limit in self._waits:
+            limit.reschedule(0)
+        self._merge_inherited()
         self._announce()
-        self._replication.close(Atom(PREFIX + self.name))
-        self._view = _Closed(self.name)
+        self._view = _Closed(self.name, by_stop=by_stop)
         if self._file is not None:
             self._file.close()
+
+    def _end_replica(self) -> None:
+        self._replication.close(Atom(PREFIX + self.name))
+
+    def _writes_since(self, stamp: int) -> list[Entry]:
+        entries = self._state.map.entries()
+        return [entry for entry in entries if entry.stamp >= stamp and entry.node in (None, self._state.node)]
+
+    def _inherit(self, writes: list[Entry]) -> None:
+        """Take over the undelivered writes of an earlier opening. Like those of other nodes, they arrive later."""
+        self._inherited = writes
+        self._context.call_soon(self._merge_inherited)
+
+    def _merge_inherited(self) -> None:
+        writes, self._inherited = self._inherited, []
+        for delta in delta_parts(writes):
+            self._replica.learn(delta)
+        for entry in writes:
+            self._replica.machine.note_write(entry.stamp)
+            self._flushing.inherit(entry)
+        self._replica.joiner.add_entries(writes)
 
     def _check_open(self) -> None:
         len(self._view)
@@ -483,24 +595,31 @@ class _Items(ItemsView[Any, Any]):
     _mapping: ReplicatedMap[Any, Any]
 
     def __iter__(self) -> Iterator[tuple[Any, Any]]:
-        copy = self._mapping._copy
-        return ((copy(entry.key), copy(entry.value)) for entry in self._mapping._entries())
+        copy, read = self._mapping._copy_held, self._mapping._read
+        return ((copy(entry.key), read(entry)) for entry in self._mapping._entries())
 
 
 class _Values(ValuesView[Any]):
     _mapping: ReplicatedMap[Any, Any]
 
     def __iter__(self) -> Iterator[Any]:
-        return (self._mapping._copy(entry.value) for entry in self._mapping._entries())
+        return map(self._mapping._read, self._mapping._entries())
+
+
+class NodeStopped(MapClosed, NotConnected):
+    """A map was closed by the stop of its node."""
 
 
 class _Closed(Mapping[Hashable, Entry]):
     """The view of a closed map. Every use raises MapClosed."""
 
-    def __init__(self, name: Atom) -> None:
+    def __init__(self, name: Atom, *, by_stop: bool) -> None:
         self._name = name
+        self._by_stop = by_stop
 
     def _raise(self, *_: Any) -> NoReturn:
+        if self._by_stop:
+            raise NodeStopped(f"the map {self._name} is closed, because its node has stopped")
         raise MapClosed(f"the map {self._name} is closed")
 
     __getitem__ = __iter__ = __len__ = _raise

@@ -19,10 +19,11 @@ from msgspec.structs import replace
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import ConfigError, NotConnected
+from barrel_p2p.maps.delivery import DRAIN_S, Delivery
 from barrel_p2p.maps.disk import MAP_FORMAT, MapFile
 from barrel_p2p.maps.erlang_copies import ErlangCopies
 from barrel_p2p.maps.hand_over import HandOver
-from barrel_p2p.maps.holders import Name, number_of_type
+from barrel_p2p.maps.holders import number_of_type
 from barrel_p2p.maps.map import ReplicatedMap
 from barrel_p2p.maps.pruning import Pruning
 from barrel_p2p.maps.sharing import Shared, Sharing
@@ -47,7 +48,7 @@ log = logging.getLogger("barrel_p2p.maps")
 ANTI_ENTROPY_MS: Final = 30_000  # as in the Erlang library
 MAX_VALUE_BYTES: Final = 1 << 20  # each value travels through every node in one piece
 CATCH_UP_S: Final = 60.0  # A map keeps a node that has joined from being ready for at most this time.
-DRAIN_S: Final = 20.0  # for copies and writes when the node stops; gunicorn kills a worker after 30 s
+AOPEN_S: Final = 10.0  # as long as a client waits for its contacts
 LAST_WRITES_S: Final = 4.0  # for what processes write as they end; a part of ``CLOSING_S`` in ``node/stop/steps.py``
 
 #: The reasons for which a copy refuses the entries of other nodes.
@@ -111,6 +112,7 @@ class MapsService(NodeService):
         self.opened: dict[Atom, tuple[ReplicatedMap, MapOptions]] = {}
         self._opening: dict[Atom, tuple[Generator[None, None, None], MapOptions]] = {}  # with their remaining steps
         self._catching_up: dict[Atom, asyncio.Task[None]] = {}
+        self._awaited_until: dict[Atom, float] = {}  # by ``aopen``
         self._awaited: dict[Atom, None] = {}  # the maps that keep the node from being ready
         self._prunings: dict[Atom, Pruning] = {}
         self._installers = Installers()  # of the validators
@@ -118,10 +120,13 @@ class MapsService(NodeService):
         self._refusals = RepeatLog(log, logging.WARNING, context.runtime.loop)
         self._sharing = Sharing(context, membership)
         self.syncing = Syncing(context, overlay, replication, membership, joining, self._sharing.holders)
-        self._hand_over = HandOver(context, overlay, replication, membership, self._sharing.holders, self.syncing)
+        hand_over = HandOver(context, overlay, replication, membership, self._sharing.holders, self.syncing)
+        self.delivery = Delivery(context, hand_over)
+        self.is_stopped = False
         self._erlang_copies = ErlangCopies(context, membership, self._sharing.holders, self._replicas)
         membership.watch(lambda _: self.syncing.news.set())
         overlay.listen(self._view_changed)
+        overlay.on_first_join.append(self._catch_up_again)
         joining.on_ready.append(self.syncing.news.set)
 
     # --- opening and closing ------------------------------------------------------------------------------------------
@@ -130,8 +135,8 @@ class MapsService(NodeService):
         """Callers that open a map at the same time share its steps."""
         known = self.opened.get(name) or self._opening.get(name)
         if known is None:
-            if self.syncing.is_stopped:
-                log.warning("%s has stopped, so its map %s is shared with nobody", self._context.name, name)
+            if self.is_stopped:
+                raise NotConnected(f"{self._context.name} has stopped, so it can't open the map {name}")
             self._opening[name] = self._make(name, options), options
             self._installers.note(name)
         elif options not in (known[1], MapOptions()):
@@ -162,6 +167,7 @@ class MapsService(NodeService):
             if options.persist:
                 file = MapFile(self._context, _file_name(name), MAP_FORMAT, state)
                 yield from file.load()
+            undelivered = self.delivery.take_back(name)
             opened = ReplicatedMap(
                 self._context, name, state, self._replication, file, options.anti_entropy_ms, self.syncing
             )
@@ -170,8 +176,10 @@ class MapsService(NodeService):
                 self._prunings[name] = pruning
                 pruning.start(opened._replica, state.map.writers)
             is_volatile = file is None or self._context.is_client  # The files of a client end with it.
-            self._sharing.add(name, Shared(opened._replica, f"map {name}", is_volatile))
-            self._catching_up[name] = start_task(self._catch_up(opened), self._context.runtime.loop, context=Context())
+            self._sharing.add(name, Shared(opened._replica, f"map {name}", is_volatile, opened._flushing))
+            self._start_catch_up(opened)
+            if undelivered:
+                opened._inherit(undelivered)
         finally:
             del self._opening[name]
             if name not in self.opened or (self.syncing.has_joined and not self.syncing.sources(name)):
@@ -210,23 +218,32 @@ class MapsService(NodeService):
                 name,
             )
 
-    def close(self, name: Atom) -> None:
+    def close(self, name: Atom, *, delivers: bool = True) -> None:
         self._installers.forget(name)
         if name in self._opening:
             self._opening[name][0].close()
-        known = self.opened.pop(name, None)
-        if known is not None:
-            if known[0]._replica.machine.unconfirmed is not None and not self.syncing.has_joined:
-                text = "other nodes may lack writes to the map %s, because it is closed before %s has joined them"
-                log.warning(text + ". Await synced() first, or leave the map open", name, self._context.name)
-            self._catching_up.pop(name).cancel()
-            self._stop_awaiting(name)
-            self._overflowed.discard(name)
-            if name in self._prunings:
-                self._prunings.pop(name).stop()
-            known[0]._close()
-            self._sharing.remove(name)
-            self.syncing.news.set()
+        if name not in self.opened:
+            return
+        closed, _ = self.opened.pop(name)
+        shared = self._sharing.shared[name]
+        self._catching_up.pop(name).cancel()
+        del self._awaited_until[name]
+        self._stop_awaiting(name)
+        self._overflowed.discard(name)
+        if name in self._prunings:
+            self._prunings.pop(name).stop()
+        closed._close(by_stop=self.is_stopped)
+        if delivers and self._owes_entries(name, shared.replica):
+            self.delivery.linger(closed, shared)
+        else:
+            closed._end_replica()
+        self._sharing.remove(name)
+        self.syncing.news.set()
+
+    def _owes_entries(self, name: Atom, replica: ReplicaDriver) -> bool:
+        if self.syncing.is_alone(name) and not self._context.is_client:  # It is all of its cluster.
+            return False
+        return replica.machine.unconfirmed is not None or bool(replica.machine.receivers)
 
     def delete(self, name: Atom) -> bool:
         self.close(name)
@@ -234,13 +251,33 @@ class MapsService(NodeService):
 
     # --- readiness ----------------------------------------------------------------------------------------------------
 
+    def _start_catch_up(self, opened: ReplicatedMap) -> None:
+        task = start_task(self._catch_up(opened), self._context.runtime.loop, context=Context())
+        self._catching_up[opened.name] = task
+        self._awaited_until[opened.name] = self._context.now() + AOPEN_S
+
+    def _catch_up_again(self) -> None:
+        """The program has joined a cluster. A copy that has caught up alone knows nothing of that cluster."""
+        for name, (opened, _) in self.opened.items():
+            if self._catching_up[name].done() and opened._replica not in self.syncing.caught_up_with_peers:
+                opened._has_caught_up = False
+                self._start_catch_up(opened)
+
+    async def await_catch_up(self, name: Atom) -> None:
+        """All callers share one deadline. Else each request that opens the map would wait while the node is cut off."""
+        if name in self.opened and not self._catching_up[name].done():
+            task = self._catching_up[name]
+            with suppress(TimeoutError):
+                async with self._context.timeout(self._awaited_until[name] - self._context.now()):
+                    await asyncio.wait([task])
+
     async def _catch_up(self, opened: ReplicatedMap) -> None:
         """Each new copy does this, so that later ones can rely on it, and needn't ask every holder."""
         name = opened.name
         await wait_until(lambda: self.syncing.has_joined, self.syncing.news)
         try:
             async with self._context.timeout(CATCH_UP_S):
-                await self.syncing.catch_up(name, opened._replica)
+                await opened.synced()
             level = logging.INFO if name in self._awaited else logging.DEBUG
             log.log(level, "the map %s has caught up; entries: %d", name, len(opened))
         except (TimeoutError, NotConnected) as error:
@@ -286,20 +323,7 @@ class MapsService(NodeService):
 
     async def drain(self, seconds: float = DRAIN_S) -> None:
         """Deliver the writes of this node, and finish the copies that it is sending."""
-        await asyncio.gather(*(self._drain(name, shared, seconds) for name, shared in self._sharing.shared.items()))
-
-    async def _drain(self, name: Name, shared: Shared, seconds: float) -> None:
-        why: str | None = "its time is up"
-        try:
-            with suppress(TimeoutError):
-                async with self._context.timeout(seconds):
-                    why = await self._hand_over.run(name, shared.replica, is_volatile=shared.is_volatile)
-        except Exception as error:  # The snapshot of a program's own type must not cost the maps their delivery.
-            why = f"it has raised {error!r:.200}"
-        finally:
-            if why is not None:
-                text = "%s stops, and other nodes may lack entries of its %s, because %s"
-                log.warning(text, self._context.name, shared.label, why)
+        await self.delivery.drain(self._sharing.shared, seconds)
 
     async def stop(self) -> None:
         try:
@@ -307,11 +331,12 @@ class MapsService(NodeService):
             await self._erlang_copies.stop()
             await self.drain(LAST_WRITES_S)
         finally:
-            self.syncing.is_stopped = True
+            self.is_stopped = True
             for name in [*self.opened, *self._opening]:
-                self.close(name)
+                self.close(name, delivers=False)
             self._sharing.stop()
             self._refusals.close()
+            await self.delivery.stop()
 
 
 def _file_name(name: Atom) -> str:

@@ -8,6 +8,7 @@ from typing import Final
 from msgspec import Struct
 
 from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.maps.flushing import Flushing
 from barrel_p2p.maps.holders import Holders, Name, partners
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.owned_map import EntryChanged
@@ -27,11 +28,13 @@ class Shared(Struct, frozen=True):
     Attributes:
         label: What the log calls it, such as "map prices".
         is_volatile: Its state is known to end with its last copy.
+        flushing: Only a map has it.
     """
 
     replica: ReplicaDriver
     label: str
     is_volatile: bool
+    flushing: Flushing | None = None
 
 
 class Sharing:

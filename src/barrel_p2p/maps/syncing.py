@@ -76,7 +76,6 @@ class Syncing:
 
     Attributes:
         news: Wakes the waits. Its owner sets it when records of peers, neighbours or maps have changed.
-        is_stopped: The node has closed its maps. A map that is opened later has nobody to catch up with.
         caught_up_with_peers: The copies that have caught up, and not just because their node was alone.
     """
 
@@ -97,7 +96,6 @@ class Syncing:
         self._joining = joining
         self._holders = holders
         self.news = asyncio.Event()
-        self.is_stopped = False
         self.caught_up_with_peers: WeakSet[ReplicaDriver] = WeakSet()
 
     # --- catching up --------------------------------------------------------------------------------------------------
@@ -105,7 +103,7 @@ class Syncing:
     async def catch_up(self, name: Atom, replica: ReplicaDriver) -> None:
         """Return when the copy has caught up, or is closed. Raises NotConnected if a source refuses this node."""
         progress = _Progress(name, replica)
-        while not (replica.is_closed or self.is_stopped):
+        while not replica.is_closed:
             await self._replication.filled(HOLDERS)
             step, nodes = self._next_step(progress)
             match step:
@@ -223,6 +221,11 @@ class Syncing:
         """A client is ready without its cluster, so it must have a neighbour too."""
         needs_neighbour = self._kernel.is_client and self._kernel.options.contact_nodes
         return self._joining.ready and bool(self._overlay.linked or not needs_neighbour)
+
+    def is_alone(self, name: Atom) -> bool:
+        """Whether this node looks for nobody, is connected with nobody, and knows no other copy of a map."""
+        knows_others = self._kernel.channels or self.sources(name) or self._holders.of(name) or self._holders.lost(name)
+        return self.has_joined and not knows_others
 
     def sources(self, name: Atom) -> list[Atom]:
         """The other nodes that may have entries of a map, and that aren't gone."""

@@ -37,6 +37,7 @@ else:
 REFUSED_RETRY_S: Final = 4.0  # Only an operator can end a refusal, so there is no hurry.
 
 Copy = Callable[[Any], Any]
+Read = Callable[[Entry], Any]
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,21 +53,20 @@ class MapChange(Generic[Key, Value]):
 
 
 class MapWatches:
-    """Tells the watches of a map what has changed. ``copy`` copies a key or a value for the program."""
+    """Tells the watches of a map what has changed. ``copy`` and ``read`` make the program's keys and values."""
 
     def __init__(
-        self, context: ServiceContext, name: Atom, replica: ReplicaDriver, syncing: Syncing, copy: Copy
+        self, context: ServiceContext, name: Atom, replica: ReplicaDriver, syncing: Syncing, copy: Copy, read: Read
     ) -> None:
         self._context = context
         self._name = name
         self._replica = replica
         self._syncing = syncing
         self._copy = copy
+        self._read = read
         self._of_keys: Watches[_KeyFeed] = Watches(context.runtime)
         self._of_all: Watches[_ChangeFeed] = Watches(context.runtime)
         self._catching_up: asyncio.Task[None] | None = None
-        if syncing.is_stopped:
-            self.end()
 
     def watch(self, key: Any, find: Callable[[Any], Entry | None]) -> Watch[Any]:
         index = term_key(key)
@@ -77,11 +77,11 @@ class MapWatches:
         catching_up = self._catch_up_if_unsure()
         if catching_up is not None:
             depends_on.append(catching_up)
-        feed = _KeyFeed(partial(find, key), self._copy, catching_up)
+        feed = _KeyFeed(partial(find, key), self._read, catching_up)
         return self._of_keys.open(feed, *depends_on)
 
     def watch_all(self, entries: Mapping[Hashable, Entry]) -> Watch[MapChange]:
-        return self._of_all.open(_ChangeFeed(entries, self._copy), None)
+        return self._of_all.open(_ChangeFeed(entries, self._copy, self._read), None)
 
     def changed(self, changes: Iterable[Change]) -> None:
         for change in changes:
@@ -118,10 +118,10 @@ class MapWatches:
 class _KeyFeed(Feed[Any]):
     """The values of one key. A missing key is unknown, and not ``None``, until ``catching_up`` is done."""
 
-    def __init__(self, find: Callable[[], Entry | None], copy: Copy, catching_up: asyncio.Task[None] | None) -> None:
+    def __init__(self, find: Callable[[], Entry | None], read: Read, catching_up: asyncio.Task[None] | None) -> None:
         super().__init__()
         self._find = find
-        self._copy = copy
+        self._read = read
         self._catching_up = catching_up
         self._last_write: tuple[Atom | None, int] | Nothing | None = Nothing.NEW
 
@@ -133,15 +133,16 @@ class _KeyFeed(Feed[Any]):
         if write == self._last_write:
             return Nothing.NEW
         self._last_write = write
-        return None if entry is None else self._copy(entry.value)
+        return None if entry is None else self._read(entry)
 
 
 class _ChangeFeed(Feed[MapChange]):
     """The entries of a map, and then its changes. It keeps at most one item for each key."""
 
-    def __init__(self, entries: Mapping[Hashable, Entry], copy: Copy) -> None:
+    def __init__(self, entries: Mapping[Hashable, Entry], copy: Copy, read: Read) -> None:
         super().__init__()
         self._copy = copy
+        self._read = read
         # These two copies run no Python code for an entry, so even a large map blocks the event loop only briefly.
         self._initial = dict(entries)
         self._initial_order = iter(list(entries))
@@ -164,7 +165,7 @@ class _ChangeFeed(Feed[MapChange]):
         for index in self._initial_order:
             entry = self._initial.pop(index, None)
             if entry is not None:
-                return MapChange(self._copy(entry.key), self._copy(entry.value), removed=False)
+                return MapChange(self._copy(entry.key), self._read(entry), removed=False)
         self._initial.clear()  # frees its table
         if not self._pending:
             return Nothing.NEW
@@ -172,7 +173,7 @@ class _ChangeFeed(Feed[MapChange]):
         entry = change.old if change.removed else change.new
         assert entry is not None
         key = self._key_for(entry, is_removed=change.removed)
-        return MapChange(self._copy(key), self._copy(entry.value), change.removed)
+        return MapChange(self._copy(key), self._read(entry), change.removed)
 
     def _key_for(self, entry: Entry, *, is_removed: bool) -> Any:
         """A key keeps the form that the reader has. Erlang rewrites ``"a"`` as ``b"a"``, which a dict tells apart."""

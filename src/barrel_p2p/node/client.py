@@ -15,6 +15,7 @@ import shutil
 import tempfile
 import time
 from pathlib import Path
+from types import TracebackType
 from typing import Final, Unpack
 
 from barrel_p2p.auth.fingerprint import fingerprint_hex
@@ -22,6 +23,7 @@ from barrel_p2p.auth.keys import Identity, KeyStore
 from barrel_p2p.disk.directory import DataDir
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.groups.service import GROUPS
+from barrel_p2p.maps.service import MapsService
 from barrel_p2p.net.host_watch import source_address
 from barrel_p2p.node.config import without_those_of_the_node
 from barrel_p2p.node.config.node_options import NodeOptions
@@ -71,6 +73,7 @@ def client(**options: Unpack[NodeOptions]) -> Node:
     Raises:
         ConfigError: An option is invalid, or there is no room for temporary files.
         NotConnected: It could not join through any of the ``contact_nodes`` within ten seconds.
+        FlushError: At the end of the block, if no member has taken its writes to a map.
     """
     return Client(**options)
 
@@ -94,6 +97,15 @@ class Visitor(Node):
         except BaseException:
             await self.stop()
             raise
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        """The writes of a client end with it. A program that has lost them must not look like a success."""
+        await super().__aexit__(kind, error, trace)
+        loss = self._services[MapsService].delivery.loss
+        if error is None and loss is not None and self._process == os.getpid():
+            raise loss
 
     async def _join(self) -> None:
         """Join the cluster, so that the first call finds its services already."""

@@ -53,6 +53,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         gossip: The same for users.
         idle: Closes channels that nobody uses.
         subscribers: The processes that get membership events.
+        on_first_join: Functions that are called when ``join`` has brought a lone node into a cluster.
     """
 
     def __init__(self, kernel: Kernel, addresses: dict[Atom, Address]) -> None:
@@ -81,6 +82,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         self.gossip = Gossip(self.broadcasts, kernel)
         self.idle = IdleChannels(kernel, self._machine.needs)
         self.subscribers = Subscribers()
+        self.on_first_join: list[Callable[[], None]] = []
         self._listeners: list[Callable[[events.Notification], None]] = [self.broadcasts.view_changed]
 
     def listen(self, listener: Callable[[events.Notification], None]) -> None:
@@ -194,9 +196,13 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         self._has_membership(seed)
         if seed in self.linked:
             return
+        was_alone = not self.active
         with waiting_in(self._joins, seed) as joined:
             self.tell(events.JoinRequested(seed))
             await joined
+        if was_alone:
+            for watcher in self.on_first_join:
+                watcher()
 
     async def join_contacts(self, timeout: float) -> None:
         """Join through one of the contacts now. Without this call, a node waits for a second before it does so.

@@ -72,6 +72,7 @@ async def test_a_map_is_a_dict_with_erlangs_keys(cluster: Cluster) -> None:
     with pytest.raises(KeyError):
         del m["nowhere"]
     assert m.get("nowhere") is None and m.get("nowhere", 7) == 7 and "nowhere" not in m
+    await m.synced()
     assert m.setdefault("s", 1) == 1 and m.pop("s") == 1 and m.pop("s", None) is None
     m.update({"x": 1}, y=2)
     assert (m["x"], m["y"]) == (1, 2) and m.popitem() == ("y", 2)
@@ -106,7 +107,7 @@ async def test_a_value_is_nobodys_but_the_maps(cluster: Cluster) -> None:
     m[key] = value
     value.append(3)
     key.append("changed")
-    m[["key"]].append(4)
+    m[["key"]].copy().append(4)
     next(iter(m)).append("changed")
     assert m[["key"]] == [1, {"deep": [2]}] and list(m) == [["key"]]
     _, _, (_, _, told) = await receive(timeout=5)

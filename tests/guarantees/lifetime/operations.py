@@ -274,9 +274,9 @@ NAMES = [
     writing("Groups.join", lambda b: b.node.groups.join("group", b.pid), NoProc),
     of_process("Groups.monitor", lambda b: b.node.groups.monitor("group")),
     of_process("PubSub.subscribe", lambda b: b.node.pubsub.subscribe("topic")),
-    writing("PubSub.publish", lambda b: b.node.pubsub.publish("topic", 1)),
-    writing("PubSub.broadcast", lambda b: b.node.pubsub.broadcast("topic", 1)),
-    writing("Gossip.broadcast", lambda b: b.node.gossip.broadcast("tag", 1)),
+    writing("PubSub.publish", lambda b: b.node.pubsub.publish("topic", 1), NotConnected),
+    writing("PubSub.broadcast", lambda b: b.node.pubsub.broadcast("topic", 1), NotConnected),
+    writing("Gossip.broadcast", lambda b: b.node.gossip.broadcast("tag", 1), NotConnected),
 ]
 
 # --- maps, locks and reminders ----------------------------------------------------------------------------------------
@@ -319,11 +319,16 @@ def resign(bench, _):
 voting = partial(Operation, needs=("voters",))
 SHARED = [
     writing("Replica.write", lambda b: b.replica.write(1), situations=STARTED),
-    writing("Maps.open", lambda b: b.node.maps.open("map").update(key=1)),
-    writing("Maps.aopen", lambda b: b.node.maps.aopen("file", persist=True), undo=closing("file")),
+    writing("Maps.open", lambda b: b.node.maps.open("map").update(key=1), NotConnected),
+    writing("Maps.aopen", lambda b: b.node.maps.aopen("file", persist=True), NotConnected, undo=closing("file")),
     writing("ReplicatedMap.put", put, MapClosed, gives_way=False, situations=STARTED),
     writing("ReplicatedMap.aclear", clear, MapClosed, situations=STARTED),
-    Operation("ReplicatedMap.synced", lambda b: b.node.maps.open("late").synced(), undo=closing("late")),
+    Operation(
+        "ReplicatedMap.synced",
+        lambda b: b.node.maps.open("late").synced(),
+        (MapClosed, NotConnected),
+        undo=closing("late"),
+    ),
     Operation("ReplicatedMap.flush", put_and_flush, MapClosed, situations=STARTED),
     voting("Election.lock", lambda b: lock(b.node), LockLost),
     voting("Election.lock, held", lambda b: lock(b.node, idle), situations=("during_stop",)),
@@ -480,7 +485,7 @@ WITHOUT_WAIT = [
     Operation("ReplicatedMap.flush, no writes", lambda b: b.map.flush()),
     Operation("ReplicatedMap.aupdate, no keys", lambda b: b.map.aupdate()),
     Operation("Node.watch_members, first item", lambda b: anext(b.node.watch_members())),
-    Operation("PubSub.publish, no subscriber", lambda b: b.node.pubsub.publish("nobody", 1)),
+    Operation("PubSub.publish, no subscriber", lambda b: b.node.pubsub.publish("nobody", 1), NotConnected),
 ]
 
 #: These have no row of their own. The row on the left calls them, or they differ from it only in a request.

@@ -230,12 +230,13 @@ async def test_synced_warns_if_the_only_source_is_out_of_reach(world, fault):
 
 
 @story
-async def test_a_map_that_is_closed_before_the_join_warns_of_its_writes(world):
+async def test_a_map_that_is_closed_before_the_join_warns_if_nobody_takes_its_writes(world):
     (contact,) = await world.cluster(1)
     script = await world.start("script", contact_nodes=[contact.name])
     await opened(script, {"apples": 3})
     await script.run(script.node.maps.close, "stock")
-    assert "closed before" in warnings_of(world, "map stock")[0].text
+    await asyncio.sleep(2)
+    assert "no other node has it open" in warnings_of(world, "map stock")[0].text
 
 
 class Game(GenServer):

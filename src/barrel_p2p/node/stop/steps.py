@@ -22,7 +22,8 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.entities.options import DEFAULTS
 from barrel_p2p.entities.service import EntitiesService
-from barrel_p2p.maps.service import DRAIN_S, MapsService
+from barrel_p2p.maps.delivery import DRAIN_S
+from barrel_p2p.maps.service import MapsService
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.node.readiness_log import ReadinessLog
 from barrel_p2p.node.ready_file import ReadyFile

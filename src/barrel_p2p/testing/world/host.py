@@ -9,7 +9,7 @@ from contextvars import Context
 from random import Random
 from typing import Any, Final
 
-from barrel_p2p.errors import BarrelError, ConfigError
+from barrel_p2p.errors import BarrelError, ConfigError, FlushError
 from barrel_p2p.node.client import Visitor
 from barrel_p2p.node.node import Node
 from barrel_p2p.process.current import runtime_of
@@ -105,10 +105,10 @@ class Host:
                 set_result(started, None)
                 await self._stopping
         except Exception as error:
-            if started.done():
-                loop.call_exception_handler({"message": "the program has crashed", "exception": error})
-            else:
+            if not started.done():
                 started.set_exception(error)
+            elif not isinstance(error, FlushError):  # A client has logged it, and ``stop`` is like that of a node.
+                loop.call_exception_handler({"message": "the program has crashed", "exception": error})
         if self._loop is loop:
             self.kill()
 
