@@ -101,7 +101,7 @@ def test_the_code_of_a_class_derives_its_attributes_again(release):
 
 
 ENUMS = """
-import enum, typing, attrs
+import enum, typing
 from typing import Annotated, Final, Optional
 class Status(StrEnum):
     PAID = "paid"
@@ -116,7 +116,7 @@ ORDERS = {
     "dataclass": "@dataclass\nclass Order",
     "keywords": "@dataclass(kw_only=True, frozen=True, slots=True)\nclass Order",
     "named tuple": "@sendable('Shop.Order')\nclass Order(NamedTuple)",
-    "attrs": "@sendable('Shop.Order')\n@attrs.define\nclass Order",
+    "attrs": "import attrs\n@sendable('Shop.Order')\n@attrs.define\nclass Order",
 }
 SPELLINGS = [
     *("Status", "Status | None", "None | Status", "Optional[Status]", "typing.Optional['Status']"),
