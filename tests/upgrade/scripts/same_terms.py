@@ -47,21 +47,22 @@ class Entry(TypedDict, total=False):
     content: Any
 
 
+# Only today's decoder makes a member for a field that is annotated with just an enum. So these fields are unions.
 @dataclass
 class Event:
-    status: Status
+    status: Status | float
     text: str
     content: Any = None
 
 
 @dataclass
 class Alarm(Event):
-    level: Level | None = None
+    level: Level | str | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class Frozen:
-    level: Level
+    level: Level | str
     content: Any
 
 
