@@ -206,7 +206,7 @@ def picture(value):
     if dataclasses.is_dataclass(value) and type(value).__module__ == __name__:
         return type(value), [picture(getattr(value, field.name)) for field in dataclasses.fields(value)]
     kind = type(value)
-    if kind.__module__.startswith("barrel_p2p.maps."):
+    if kind.__module__ == "barrel_p2p.term.read_only":
         kind = next(base for base in (list, dict, set) if isinstance(value, base))
     if isinstance(value, dict):
         return kind, {key: picture(part) for key, part in value.items()}

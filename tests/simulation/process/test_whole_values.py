@@ -157,6 +157,7 @@ async def test_a_value_that_a_map_holds_reaches_a_new_node_whatever_its_class_do
         offers["jam"] = Offer(1)
     copy = await second.run(second.node.maps.open, "offers", persist=True)
     await world.until(lambda: "tea" in copy)
+    assert type(offers["tea"]) is type(copy["tea"]) is Offer
 
 
 @story
