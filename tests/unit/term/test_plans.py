@@ -113,8 +113,12 @@ def test_the_usual_values_cost_no_call_in_python():
     assert calls_per_item(CODEC.weigh, lambda count: [row] * count) == 0
 
 
-def test_a_dataclass_costs_a_few_calls():
-    limit = 5  # its ``__init__``, and a look for unknown fields if another test has left any
+@pytest.mark.parametrize("more", [{}, {Atom("unknown"): 1}])
+def test_a_dataclass_costs_a_few_calls(more):
+    name = Atom(f"{__name__}:Line")
+    alive = sent({Atom("__struct__"): name, Atom("item"): "jam", Atom("content"): None} | more)
+    assert type(alive) is Line
+    limit = 5  # its ``__init__``, and a look for unknown fields if any object has some
     assert calls_per_item(sent, lambda count: [Line("tea")] * count) <= limit
 
 
