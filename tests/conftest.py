@@ -33,7 +33,7 @@ from hypothesis import HealthCheck, Phase, settings
 
 from barrel_p2p.support.log_limit import LIMIT
 from barrel_p2p.testing.memory import directory_in_memory
-from harness import async_tests, cpu_timeout, needs, pauses, shifts, slow_path, stages, tiers
+from harness import async_tests, cpu_timeout, needs, pauses, shifts, single_hosts, slow_path, stages, tiers
 from harness.async_tests import async_fixture
 from harness.cluster import Cluster, new_cluster
 from harness.erlang.nodes import Epmd
@@ -83,6 +83,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.pluginmanager.register(needs)
     config.pluginmanager.register(stages)
     shifts.shift_worlds()
+    single_hosts.pytest_configure()
 
 
 def pytest_collection() -> None:

@@ -103,6 +103,8 @@ FILES = (
 )
 #: It searches the library's source for a decorator, so it is no program.
 READS_THE_SOURCE = "cluster/node/test_thread_reads.py::test_each_method_for_any_thread_has_a_row"
+#: It makes the changelog's change for the first start of simulated hosts.
+SINGLE_HOSTS = "tests/harness/single_hosts.py"
 #: It implements the internal interface between a runtime and its network, so it must match today's code.
 NETWORK = "tests/harness/process/processes.py"
 
@@ -112,8 +114,10 @@ if __name__ == "__main__":
     excused = [test for each in BREAKS for test in each.tests]
     excluded = [f"--deselect=tests/{test}" for test in (READS_THE_SOURCE, *excused)]
     # The release's sources are in its folder src, which is not on the path. So this Python imports today's code.
-    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *files, *excluded, *sys.argv[1:]]
+    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-p", "harness.single_hosts"]
+    command += [*files, *excluded, *sys.argv[1:]]
     with tempfile.TemporaryDirectory() as tree:
         shutil.copytree(built(COMMITS[-1]).tree, tree, dirs_exist_ok=True)
-        shutil.copy(ROOT / NETWORK, f"{tree}/{NETWORK}")
+        for file in NETWORK, SINGLE_HOSTS:
+            shutil.copy(ROOT / file, f"{tree}/{file}")
         sys.exit(subprocess.call(command, cwd=tree, env=os.environ | {"XDG_DATA_HOME": f"{tree}/home"}))

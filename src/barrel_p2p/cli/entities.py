@@ -34,7 +34,7 @@ and run the command with --as ops@10.0.0.9.
 #: The text of each command, and the end of its example.
 TEXTS = {
     "init": (
-        "Let the hosts of a new cluster begin to save states, although they have auto_init=false. Run it once in the "
+        "Let the hosts of a new cluster begin to save states. Only on loopback they do so alone. Run it once in the "
         "life of a cluster. All members remember it, also for later kinds.",
         "",
     ),

@@ -24,7 +24,7 @@ COMMANDS = {
     "doctor": ("find out why a connection to a node fails", "doctor"),
     "sim": ("simulate a cluster of thousands of nodes", "sim"),
     "cookie": ("make a cookie that nobody can guess", "cookie"),
-    "entities init": ("let a new cluster with auto_init=false save states", "entities"),
+    "entities init": ("let a new cluster save states", "entities"),
     "entities list": ("list the keys that have a saved state", "entities"),
     "entities show": ("print the state, the host and the reminders of a key", "entities"),
     "entities restart": ("end the process of a key, and keep its state", "entities"),

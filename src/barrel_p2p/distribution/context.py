@@ -66,6 +66,10 @@ class ServiceContext(Clock, Protocol):
     def is_client(self) -> bool:
         """Whether this node is a client or a ``barrel`` command."""
 
+    @property
+    def begins_clusters(self) -> bool:
+        """The option ``auto_init``, with its default resolved."""
+
     # --- time and deferred work -------------------------------------------------------------------------------------
 
     @property

@@ -155,7 +155,7 @@ class Entities:
     # --- saved states -------------------------------------------------------------------------------------------------
 
     async def init(self, *, through: str | None = None) -> bool:
-        """Let the hosts of a new cluster begin to save states, although they have ``auto_init=False``.
+        """Let the hosts of a new cluster begin to save states. Only hosts that listen on loopback need no such step.
 
         Run it once in the life of a cluster, and never at each start. All members remember it, also for later kinds.
 

@@ -16,8 +16,9 @@ from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.entities import wire
 from barrel_p2p.entities.hosting import events
 from barrel_p2p.entities.hosting.driver import HostDriver, leave
+from barrel_p2p.entities.hosts.initialization import Initialization
 from barrel_p2p.entities.hosts.probes import StoreProbe
-from barrel_p2p.entities.hosts.table import HostTable, Opinion, host_service
+from barrel_p2p.entities.hosts.table import CLUSTER, HostTable, Opinion, host_service
 from barrel_p2p.entities.keys import next_owner, owners_of
 from barrel_p2p.entities.options import KindOptions
 from barrel_p2p.entities.record.schema import has_atomic_methods, may_need_state
@@ -67,6 +68,7 @@ class EntitiesService(PeerListener, NodeService):
         membership: Membership,
         registry: RegistryService,
         stores: Stores,
+        initialization: Initialization,
         make_migration: MakeMigration,
     ) -> None:
         self._context = context
@@ -77,6 +79,9 @@ class EntitiesService(PeerListener, NodeService):
         self.hosts: dict[str, HostDriver] = {}
         self._is_leaving = False
         self._stores = stores
+        self._initialization = initialization
+        self._known = initialization.known
+        initialization.changed = self._cluster_changed
         self._make_migration = make_migration
         self._joining: dict[str, float] = {}  # These kinds may join at these times.
         self._joined: dict[str, None] = {}  # Other nodes know that these kinds run here.
@@ -89,7 +94,13 @@ class EntitiesService(PeerListener, NodeService):
         self._router = Router(context, self.owner, self.send, self._why_not)
         registry.watch_internal(self._services_changed)
         self.table = HostTable(
-            context, overlay, membership, registry, changed=self._hosts_changed, lost=self._router.give_up_on
+            context,
+            overlay,
+            membership,
+            registry,
+            initialization.known,
+            changed=self._hosts_changed,
+            lost=self._router.give_up_on,
         )
         context.serve(ENTITIES, self._received)
         context.listen(self)
@@ -165,10 +176,21 @@ class EntitiesService(PeerListener, NodeService):
 
     def _settings(self, kind: str) -> dict[str, Any]:
         host = self.hosts[kind]
-        settings = {"quorum": host.machine.views.quorum, **host.states.settings()}
+        settings = {"quorum": host.machine.views.quorum, **host.states.settings(), **self._cluster()}
         if origin := host.options.origin("quorum"):  # for the errors of callers, which may lack the class
             settings["quorum_origin"] = origin
         return settings
+
+    def _cluster(self) -> dict[str, str]:
+        final_id = self._known.cluster.final_value
+        return {CLUSTER: final_id} if final_id else {}
+
+    def _cluster_changed(self) -> None:
+        for kind in self.hosts:
+            self._update_settings(kind)
+        self._hosts_changed()
+        for name in self._registry.internal_names(STATES):
+            self._note_holders(name)
 
     def _update_settings(self, kind: str) -> None:
         self._registry.update(host_service(kind), self._settings(kind))
@@ -179,7 +201,8 @@ class EntitiesService(PeerListener, NodeService):
 
     def _announce_states(self, kind: str) -> None:
         """Let all members know that a kind has saved states, so that none founds another roster."""
-        self._offer(Atom(f"{STATES}{kind}"), {})
+        self._initialization.states_saved()
+        self._offer(Atom(f"{STATES}{kind}"), self._cluster())
         self.hosts[kind].alarms.search()
 
     def is_ready(self) -> bool:
@@ -291,8 +314,11 @@ class EntitiesService(PeerListener, NodeService):
     def _services_changed(self, changes: Sequence[ServiceChange]) -> None:
         for name in dict.fromkeys(change.name for change in changes if isinstance(change.name, Atom)):
             if name.startswith(STATES):
-                holders = [service.node for service in self._registry.lookup(name)]
-                self._stores.note_holders(name.removeprefix(STATES), holders)
+                self._note_holders(name)
+
+    def _note_holders(self, name: Atom) -> None:
+        holders = [service.node for service in self._registry.lookup(name) if not self.table.is_foreign(service)]
+        self._stores.note_holders(name.removeprefix(STATES), holders)
 
     # --- messages -----------------------------------------------------------------------------------------------------
 
@@ -316,6 +342,8 @@ class EntitiesService(PeerListener, NodeService):
 
     def _received(self, channel: Channel, term: Any) -> None:
         match term:
+            case (str() as kind, _) if kind.__class__ is str and channel.name in self._known.foreign_nodes:
+                pass
             case (str() as kind, message) if kind.__class__ is str:
                 if wire.is_long_view(message):
                     channel.steps = wire.read_long_view(message, partial(self._dispatch, channel.name, kind))

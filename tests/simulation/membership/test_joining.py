@@ -229,11 +229,11 @@ async def test_a_seed_that_was_cut_off_still_remembers(world):
 @story
 async def test_a_seed_that_has_left_looks_for_nobody_after_a_restart(world):
     seed, _ = await world.cluster(2)
-    await world.until(seed.disk.backup)
+    await world.until(lambda: FILE in seed.disk.backup())
     await seed.run(seed.node.leave)
     await seed.restart()
     assert seed.node.ready
-    assert not seed.disk.backup()
+    assert FILE not in seed.disk.backup()
 
 
 @story

@@ -21,7 +21,7 @@ SIZE = 8  # more than one view holds
 
 def test_every_service_of_a_node_has_a_row():
     properties = {name for name, value in vars(Node).items() if isinstance(value, property) and name[0] != "_"}
-    assert properties - set(ROWS) == {"keys", "listen_address", "overlay", "ready"}  # these ask no other node
+    assert properties - set(ROWS) == {"keys", "listen_address", "ready"}  # these ask no other node
 
 
 async def open_shops(world, **options):

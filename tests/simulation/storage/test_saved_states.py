@@ -278,12 +278,15 @@ async def test_a_backup_destroys_no_other_file(world):
     of_cars = FIRST_BACKUP.replace(b"cart", b"cars")
     with tempfile.TemporaryDirectory() as directory:
         file = Path(directory, "carts")
-        for content in (b"", FIRST_BACKUP, gzip.compress(FIRST_BACKUP), b"notes", of_cars):
+        for content in (b"", FIRST_BACKUP, gzip.compress(FIRST_BACKUP)):
             file.write_bytes(content)
             await do(host, "backup", file)
-        file.write_bytes(b"rubbish")
+        for content in (b"notes", of_cars):
+            file.write_bytes(content)
+            with pytest.raises(ConfigError, match="is no backup of this kind"):
+                await do(host, "backup", file)
+            assert [path.read_bytes() for path in Path(directory).iterdir()] == [content]
         await do(host, "backup", file, overwrite=True)
-        assert [path.read_bytes() for path in sorted(Path(directory).glob("carts.*"))] == [b"notes", of_cars]
         file.write_bytes(gzip.compress(file.read_bytes()))
         assert (await do(host, "restore", file, overwrite=True)).written == 1
 

@@ -15,11 +15,11 @@ from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.entities.admin import processes, records, wire
 from barrel_p2p.entities.admin.exchange import Exchange
 from barrel_p2p.entities.admin.forgetting import RosterAdmin
-from barrel_p2p.entities.admin.initialization import Initialization
 from barrel_p2p.entities.admin.listings import Listings
 from barrel_p2p.entities.admin.replacing import replace
 from barrel_p2p.entities.admin.reports import EntityHost
 from barrel_p2p.entities.hosting.driver import HostDriver
+from barrel_p2p.entities.hosts.initialization import Initialization
 from barrel_p2p.entities.keys import Key, term_of
 from barrel_p2p.entities.record.former import adopt
 from barrel_p2p.entities.record.record import Change, Record, Reminder, decode

@@ -6,6 +6,8 @@ meanwhile that runs elsewhere. So it first asks the living nodes whom they know:
     {hosts, Number}                              whom do you know?
     {hosts, Number, #{Kind => [{Node, Creation}]}}   these
 
+If the cluster has a final id, the answer also has it as a kind without hosts, ``/Id``. No real kind has such a name.
+
 A node that has just joined a cluster first waits until it knows the other nodes. Then it offers its service, and asks.
 If two hosts begin at the same time, at least one of them hears of the other. A host that was alone and gets its first
 neighbour asks that one.
@@ -27,6 +29,7 @@ from barrel_p2p.membership.peer import OnLease
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.hyparview.events import Notification, PeerUp
 from barrel_p2p.overlay.service import Overlay
+from barrel_p2p.storage.embedded.known import KnownKinds
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.term.types import Atom
 
@@ -46,6 +49,7 @@ class HostDiscovery(PeerListener):
 
     Args:
         known: Returns the hosts that this node knows, for others.
+        kinds: Has the id of this node's cluster.
         changed: Called when ``is_complete`` or the reported hosts have changed.
 
     Attributes:
@@ -58,12 +62,14 @@ class HostDiscovery(PeerListener):
         overlay: Overlay,
         membership: Membership,
         known: Callable[[], Known],
+        kinds: KnownKinds,
         changed: Callable[[], None],
     ) -> None:
         self._context = context
         self._overlay = overlay
         self._membership = membership
         self._known = known
+        self._kinds = kinds
         self._changed = changed
         self._number = 0
         self._start = self._met = self._context.now()  # the start, and the first neighbour
@@ -120,9 +126,14 @@ class HostDiscovery(PeerListener):
         """A node asks, or answers."""
         match term:
             case (_, int() as number):
-                self._context.send(peer, ENTITIES, (HOSTS, number, dict(self._known())), dial=True)
+                answer = dict(self._known())
+                if final_id := self._kinds.cluster.final_value:
+                    answer[f"/{final_id}"] = []
+                self._context.send(peer, ENTITIES, (HOSTS, number, answer), dial=True)
             case (_, int() as number, dict() as known) if number == self._number and peer in self._waits_for:
-                for kind, hosts in itertools.islice(known.items(), MAX_KINDS):
+                ids = [kind[1:] for kind in known if isinstance(kind, str) and kind.startswith("/")]
+                of_ours = {} if any(map(self._kinds.may_be_foreign, ids)) else known
+                for kind, hosts in itertools.islice(of_ours.items(), MAX_KINDS):
                     self._reported.setdefault(kind, {}).update(_hosts_in(hosts))
                 self._timers.start("forget", REPORT_TTL_S, self._forget)
                 self._answered(peer)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from _thread import get_ident
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -24,8 +24,11 @@ from barrel_p2p.membership.peer import Peer, PeerChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.registry.service import RegistryService
-from barrel_p2p.registry.state import ServiceChange
+from barrel_p2p.registry.state import Service, ServiceChange
+from barrel_p2p.storage.embedded.known import KnownKinds
 from barrel_p2p.term.types import Atom
+
+CLUSTER: Final = "cluster"  # The metadata of a host or a holder has its cluster's final id under this key.
 
 
 class Opinion(Struct, frozen=True):
@@ -56,12 +59,14 @@ class HostTable:
         overlay: Overlay,
         membership: Membership,
         registry: RegistryService,
+        known: KnownKinds,
         *,
         changed: Callable[[], None],
         lost: Callable[[Atom], None],
     ) -> None:
         self._context = context
         self._registry = registry
+        self._known = known
         self._members = membership.table
         self._changed = changed
         self._lost = lost
@@ -69,23 +74,30 @@ class HostTable:
         self._called: dict[str, None] = {}  # This node may know pids of these kinds.
         # An entry stays until the next ``refresh``.
         self._out_of_reach: set[Atom] = set()  # These hosts were reported as lost.
-        self.discovery = HostDiscovery(context, overlay, membership, self._known_hosts, changed)
+        self.discovery = HostDiscovery(context, overlay, membership, self._known_hosts, known, changed)
         self.path_detector = BrokenPathDetector(context, registry, membership)
         self._mesh = HostMesh(context)
         membership.watch(self._peer_changed)
         registry.watch_internal(self._services_changed)
 
     def living(self, kind: str) -> dict[Atom, int]:
-        """The living hosts of a kind and their creations."""
-        services = self._registry.lookup(host_service(kind))
-        known = self.discovery.reported(kind)
-        known |= {service.node: service.pid.creation for service in services}
-        return {node: creation for node, creation in known.items() if not self._is_down(self._members[node], creation)}
+        """The living hosts of a kind in this cluster, and their creations."""
+        hosts = self.discovery.reported(kind)
+        for service in self._registry.lookup(host_service(kind)):
+            hosts[service.node] = service.pid.creation
+            if self.is_foreign(service):
+                del hosts[service.node]
+        return {node: creation for node, creation in hosts.items() if not self._is_down(self._members[node], creation)}
+
+    def is_foreign(self, service: Service) -> bool:
+        """Whether a host, or a holder of states, is of another cluster that has met this one."""
+        return self._known.may_be_foreign(service.meta.get(CLUSTER)) or service.node in self._known.foreign_nodes
 
     def opinion(self, kind: str) -> Opinion:
         living, lookup = self.living(kind), self._registry.lookup
         cordon = read_reports(self._context.name, kind, living, lookup)
-        return Opinion(living, cordon, {service.node: service.meta for service in lookup(host_service(kind))})
+        ours = [service for service in lookup(host_service(kind)) if not self.is_foreign(service)]
+        return Opinion(living, cordon, {service.node: service.meta for service in ours})
 
     def usable(self, kind: str) -> tuple[Atom, ...]:
         """The hosts that own the keys of a kind, for a node that has no view of it."""

@@ -123,9 +123,9 @@ class NodeOptions(TypedDict, total=False):
     entity_store: str | None
     """Where entities save their states, unless ``register`` names a store: a ``postgresql://`` URL. None: on the disks
     of their hosts."""
-    auto_init: bool
-    """Let hosts of entities bootstrap the first roster of a cluster by themselves. If it is off, they wait until
-    somebody runs ``barrel entities init`` once."""
+    auto_init: bool | None
+    """Let hosts of entities take an empty disk for a new cluster. Otherwise they wait until somebody runs
+    ``barrel entities init`` once. None: only on a node that listens on loopback."""
     zone: str | None
     """The machine, rack or availability zone of this node. The replicas of a saved state are spread over the zones.
     None: the host part of the node's name."""

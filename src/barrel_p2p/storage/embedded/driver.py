@@ -9,6 +9,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from barrel_p2p.distribution.channel import Urgency
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.table import MembershipTable
@@ -17,6 +19,7 @@ from barrel_p2p.storage.embedded import wire
 from barrel_p2p.storage.embedded.file import StateFile
 from barrel_p2p.storage.embedded.roster import events, plan
 from barrel_p2p.storage.embedded.roster.machine import RosterMachine
+from barrel_p2p.storage.embedded.roster.messages import Hello
 from barrel_p2p.storage.embedded.roster.peers import SILENT_S
 from barrel_p2p.storage.embedded.rounds import BATCH_BYTES, Round, Rounds
 from barrel_p2p.storage.embedded.wire import Replies, Reply, Requests
@@ -75,6 +78,7 @@ class RosterDriver(Driver):
         self.kind = kind
         self.describe = describe
         self.copies = copies
+        self.cluster_id: Callable[[], str] = str
         self.serves_alone = serves_alone
         self.timeout_s = context.options.lease_ms / 1000 + SPARE_S
         self.file = StateFile(context, file_name(kind), self.tell, describe)
@@ -169,6 +173,8 @@ class RosterDriver(Driver):
         elif dial and not self.context.is_connected(Atom(peer)):
             self.context.dial(Atom(peer), wire.SERVICE)  # the message is repeated; a queued one would be logged as lost
         else:
+            if type(message) is Hello:
+                message = replace(message, cluster=self.cluster_id())
             data = wire.encode(message)
             urgency = Urgency.ALWAYS if dial or len(data) <= MAX_URGENT else Urgency.NONE
             self.context.send(Atom(peer), wire.SERVICE, (self.kind, data), urgency=urgency)

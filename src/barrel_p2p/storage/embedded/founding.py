@@ -1,6 +1,6 @@
 """A host founds the roster of its kind only if no member knows of saved states.
 
-No waiting can tell a new cluster from a partition. So with ``auto_init=False`` an operator has to say which it is.
+No waiting can tell a new cluster from a partition. So beyond loopback an operator has to say which it is.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class Founding:
         name = self._context.name
         if self._has_own_states() and self._known.hosts(self._driver.kind) == () and not has_ephemeral_name(name):
             self._known.note(self._driver.kind, [name])  # for others that would found a roster
-        if self._machine.record.roster is not None and not self._context.options.auto_init:
+        if self._machine.record.roster is not None and not self._context.begins_clusters:
             self._known.note_initialized()
         if self._machine.record.roster is None:
             self._timers.ensure("soon", 0, self._poll)
@@ -134,7 +134,8 @@ class Founding:
         return not self._joining.ready or self._joining.redials.may_be_found
 
     def _other_members(self) -> list[Atom]:
-        return [node for node in self._members.python_members() if node != self._context.name]
+        foreign = self._known.foreign_nodes
+        return [node for node in self._members.python_members() if node != self._context.name and node not in foreign]
 
     def _unanswered(self) -> list[Atom]:
         members = self._other_members()[:MAX_ASKED]
@@ -156,15 +157,15 @@ class Founding:
         if not self.awaits_init:
             return self._reason_for_doubt()
         return (
-            f"{self._context.name} has auto_init=False, and knows of no initialized cluster. If the cluster is new, "
-            f"run this once: barrel entities init {self._context.name}. Otherwise start its other nodes, or fix the "
-            "network"
+            f"{self._context.name} knows of no initialized cluster, and its empty disk proves nothing. "
+            f"If the cluster is new, run this once: barrel entities init {self._context.name}. Otherwise start its "
+            "other nodes, or fix the network"
         )
 
     @property
     def awaits_init(self) -> bool:
         """Whether nothing but ``init`` keeps this host from founding a roster."""
-        if self._context.options.auto_init or self._known.is_initialized or self._machine.record.roster is not None:
+        if self._context.begins_clusters or self._known.is_initialized or self._machine.record.roster is not None:
             return False
         return self._reason_for_doubt() is None
 

@@ -12,6 +12,8 @@ from collections.abc import Callable, Collection
 from contextlib import closing
 from typing import Final
 
+from msgspec import Struct
+
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, StoreError
@@ -23,8 +25,20 @@ NAME: Final = "kinds.db"
 FORMAT: Final = Format("kinds with saved states", version=1)  # a row is a kind, and names of hosts in lines
 #: The row that says that the cluster is initialized. No kind has this name.
 INITIALIZED: Final = "/initialized"
+CLUSTER: Final = "/cluster"  # The row with the id, and the word ``final`` if it is.
 MAX_KINDS: Final = 1000  # The most kinds that are remembered. Programs have only a few.
 MAX_HOSTS: Final = 16  # The most hosts remembered per kind. No new roster is founded while one of them is absent.
+
+
+class ClusterId(Struct, frozen=True):
+    """What tells initialized clusters apart, see ``entities.hosts.initialization``. The value is empty without one."""
+
+    value: str = ""
+    is_final: bool = False
+
+    @property
+    def final_value(self) -> str:
+        return self.value if self.is_final else ""
 
 
 class KnownKinds:
@@ -32,6 +46,7 @@ class KnownKinds:
 
     Attributes:
         changed: Called when the file has been read or written, or has failed.
+        foreign_nodes: The living nodes of other clusters.
 
     Raises:
         ConfigError: A later release made the file.
@@ -46,6 +61,7 @@ class KnownKinds:
         self._busy: asyncio.Task[None] | None = None
         self._error: StoreError | ConfigError | None = None
         self.changed: Callable[[], None] = lambda: None
+        self.foreign_nodes: frozenset[str] = frozenset()
         if not self._is_read:
             self._wake()
 
@@ -74,6 +90,28 @@ class KnownKinds:
     def note_initialized(self) -> None:
         if not self.has_note:
             self._put(INITIALIZED, (str(self._context.name),))
+
+    @property
+    def is_loading(self) -> bool:
+        return not self._is_read and self._error is None
+
+    @property
+    def cluster(self) -> ClusterId:
+        value, *flags = self._hosts.get(CLUSTER, ("",))
+        return ClusterId(value, is_final="final" in flags)
+
+    def note_cluster(self, cluster: ClusterId) -> None:
+        if cluster != self.cluster:
+            self._put(CLUSTER, (cluster.value, "final") if cluster.is_final else (cluster.value,))
+
+    def is_foreign(self, final_id: object) -> bool:
+        """Whether a node with this final id, which may be empty, belongs to another cluster than this node."""
+        ours = self.cluster
+        return bool(final_id) and ours.is_final and final_id != ours.value
+
+    def may_be_foreign(self, final_id: object) -> bool:
+        """Also while this node has yet to take an id."""
+        return bool(final_id) and final_id != self.cluster.value
 
     async def flush(self) -> None:
         """Wait until the file has been read, and has all notes. Raises StoreError."""
@@ -118,7 +156,7 @@ class KnownKinds:
 
     def _exchange(self, unsaved: dict[str, tuple[str, ...]]) -> dict[str, tuple[str, ...]]:
         with closing(self._context.disk.open(NAME, FORMAT)) as store:
-            if INITIALIZED in unsaved:
+            if INITIALIZED in unsaved or CLUSTER in unsaved:
                 store.flush_each_write()
             store.write([(kind.encode(), "\n".join(hosts).encode()) for kind, hosts in unsaved.items()])
             return {kind.decode(): tuple(hosts.decode().split("\n")) for kind, hosts in store.rows()}

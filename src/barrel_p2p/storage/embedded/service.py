@@ -25,6 +25,7 @@ from barrel_p2p.storage.embedded.founding import Founding, refused_nodes
 from barrel_p2p.storage.embedded.kind import KindStore
 from barrel_p2p.storage.embedded.known import KnownKinds
 from barrel_p2p.storage.embedded.roster import events
+from barrel_p2p.storage.embedded.roster.messages import Hello
 from barrel_p2p.storage.embedded.schema import WITH_ROSTER
 from barrel_p2p.term.types import Atom
 
@@ -68,6 +69,7 @@ class EmbeddedStore(PeerListener, NodeService):
         driver = RosterDriver(
             self._context, self._membership.table, kind, copies=copies, serves_alone=serves_alone, describe=describe
         )
+        driver.cluster_id = lambda: self.known.cluster.final_value
         founding = Founding(driver, self.known, self._membership, self._joining)
         self.kinds[kind] = KindStore(driver, founding, changed)
         return self.kinds[kind]
@@ -101,6 +103,8 @@ class EmbeddedStore(PeerListener, NodeService):
                     return
             case _:
                 return
+        if isinstance(message, Hello) and self.known.may_be_foreign(message.cluster):
+            return  # Rosters meet only through hellos, and the registry may not have told of this host yet.
         kind = self.kinds.get(name)
         if isinstance(message, wire.Inquiry):
             if (known := self._answer(name)) is not None:

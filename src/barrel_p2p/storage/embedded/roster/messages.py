@@ -85,11 +85,15 @@ class Status(Struct, frozen=True, array_like=True):
 
 
 class Hello(Struct, frozen=True, array_like=True, tag="hello"):
-    """Sent when the status changes. ``knows_you``: the sender has the status of the receiver."""
+    """Sent when the status changes. ``knows_you``: the sender has the status of the receiver.
+
+    The driver adds ``cluster``, the final id of the sender's cluster, if it has one.
+    """
 
     status: Status
     asks: bool
     knows_you: bool
+    cluster: Annotated[str, Meta(max_length=64)] = ""
 
 
 class Prepare(Struct, frozen=True, array_like=True, tag="prepare"):
