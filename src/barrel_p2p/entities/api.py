@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import aclosing
+from functools import partial
 from os import PathLike
 from pathlib import Path
 from typing import Any, Literal
@@ -15,6 +16,7 @@ from barrel_p2p.entities.admin.service import StateAdmin
 from barrel_p2p.entities.entity import Entity, kind_of
 from barrel_p2p.entities.keys import Key, describe, term_of
 from barrel_p2p.entities.options import OF_CLASS, options_of
+from barrel_p2p.entities.record.schema import state_type
 from barrel_p2p.entities.routing.exported import ExportedKinds
 from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.entities.wire import MAX_HOSTS
@@ -24,6 +26,7 @@ from barrel_p2p.process.threads import loop_only
 from barrel_p2p.process.time_slice import cooperative
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.storage.contract import KIND, Store
+from barrel_p2p.term import stored
 from barrel_p2p.term.types import Atom
 
 Kind = str | type[Entity]
@@ -212,7 +215,12 @@ class Entities:
         data = (await self._admin.ask(_text_of(kind), through, wire.Read(Key(key).row()))).state
         if not data:
             return None
-        return data if raw else self._admin.context.codec.decode_stored(data)
+        return data if raw else self._decode(kind, data)
+
+    def _decode(self, kind: Kind, data: bytes) -> Any:
+        """A renamed field must not read as its default here either."""
+        renamed = state_type(kind).renamed if isinstance(kind, type) else stored.Renamed.ERROR
+        return stored.read(self._admin.context.codec, data, renamed)
 
     async def states(
         self, kind: Kind, *, raw: bool = False, through: str | None = None
@@ -226,7 +234,7 @@ class Entities:
 
         Entities keep running, so the states are not all of the same moment. Arguments and errors are as for ``state``.
         """
-        name, decode = _text_of(kind), self._admin.context.codec.decode_stored
+        name, decode = _text_of(kind), partial(self._decode, kind)
         async with aclosing(backup.batches(self._admin, name, through)) as batches:
             async for batch in batches:
                 for row, data in batch:

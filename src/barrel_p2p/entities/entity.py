@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol, Self, TypeVar, overlo
 from barrel_p2p.entities.atomic.handles import atomic_handle_class, checked_request_id
 from barrel_p2p.entities.atomic.running import running
 from barrel_p2p.entities.hosting.process import EntityLoop
-from barrel_p2p.entities.record.schema import declared_key
+from barrel_p2p.entities.record.schema import check_key, declared_key
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.servers.gen_server import USE_TEST_KIT, GenServer, NoNode
@@ -100,7 +100,7 @@ class Entity(GenServer):
         key: KeyType,
         node: Node | None = None,
         *,
-        timeout: float | None = 5.0,
+        timeout: float | None = 30.0,
         request_id: Any = None,
     ) -> Class:
         """Return a handle for the entity of a key. Its first call starts the entity.
@@ -108,15 +108,18 @@ class Entity(GenServer):
         >>> await Cart.ref("ann").add("tea")
 
         Args:
-            key: any term but references, ports and funs. Type checkers compare it with the first parameter of ``init``.
+            key: any term but references, ports and funs. It must fit the first parameter of ``init``.
             node: the ``Node`` to call from. Only code outside of any process needs it.
-            timeout: seconds to wait for each reply. ``None`` waits for ever. An atomic method is retried until then.
+            timeout: seconds to wait for each reply. The default outlasts a failover. ``None`` waits for ever. An atomic
+                method is retried until then.
             request_id: for an atomic method. Calls to this key with the same id take effect once.
 
         Raises:
             ConfigError: the class has no ``kind``.
+            TypeError: ``init`` declares another type of key.
         """
         server: Any = cls
+        check_key(server, key)
         handle = _handle_class(server, request_id is not None)(
             ServerName("entities", (server.kind, key)), node, timeout
         )

@@ -159,7 +159,8 @@ class GenServer:
         """Return the state for the next process of an entity, because this one moves or is idle.
 
         It must be a term. The next process gets it in ``init``. By default that is what was last given to ``save``.
-        Return ``NOREPLY`` to keep that state. None replaces it, as any other value does.
+        Return ``NOREPLY`` to keep that state. None deletes it, unless this method has called ``save`` itself.
+        If this method or that save fails, an idle entity goes on running, and tries again later.
         """
         return NOREPLY
 

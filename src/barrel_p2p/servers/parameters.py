@@ -112,6 +112,12 @@ class Parameters:
                 return self._as_text(name, value)
         return value
 
+    def accepted(self, name: str, value: Any) -> Any:
+        """One argument as ``check`` would return it. Raises TypeError if it is wrong."""
+        if (convert := self._converters.get(name)) is not None:
+            value = convert(value)
+        return value if isinstance(value, self._classes.get(name, object)) else self._as_text(name, value)
+
     def _as_text(self, name: str, value: Any) -> Any:
         """Erlang has one type for text and bytes."""
         hint = self._hints[name]

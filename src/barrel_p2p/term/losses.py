@@ -30,6 +30,20 @@ def check(value: Any) -> bool:
     Raises:
         EncodeError: this value wouldn't.
     """
+    is_noted = isinstance(value, dict) and _note_mapping(type(value))
+    return _is_always_whole(value) and not is_noted
+
+
+def _note_mapping(kind: type) -> bool:
+    """The read-only dicts of a map stand for plain ones."""
+    writing = stored.writing.get()
+    if writing is None or writing.mappings is None or kind in classes.written or hasattr(kind, "shown_as"):
+        return False
+    writing.mappings.append(kind)
+    return True
+
+
+def _is_always_whole(value: Any) -> bool:
     kind: Any = type(value)
     finder = _finder(kind, kind in classes.written)
     if finder is None or kind in classes.own_loads:

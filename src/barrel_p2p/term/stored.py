@@ -22,7 +22,7 @@ from barrel_p2p.errors import DecodeError
 from barrel_p2p.term import arrays, classes, models, plain_classes, tolerance, unknown_fields
 from barrel_p2p.term.maps import TermMap
 from barrel_p2p.term.types import STRUCT, Atom
-from barrel_p2p.term.versions import Match, Misfit, attributes_of, is_first, log
+from barrel_p2p.term.versions import Match, Misfit, attributes_of
 
 if TYPE_CHECKING:
     from barrel_p2p._native import Codec
@@ -34,7 +34,7 @@ class Renamed(enum.IntEnum):
     """What a reader takes for an object that may have a renamed field."""
 
     OBJECT = 0  # with the default of the new field, and a warning
-    UNSTATED = 1  # a dict as in 0.1.0, unless a program of 0.2.0 may rely on an object
+    ERROR = 1
     DICT = 2
 
 
@@ -62,13 +62,13 @@ class Reading(Struct):
             return name in self.names
         return ":" in name or name in classes.read or name == arrays.ARRAY
 
-    def takes_dict(self, name: str, match: Match) -> bool:
+    def may_be_renamed(self, name: str, match: Match) -> bool:
         if not match.may_be_renamed or self.renamed is Renamed.OBJECT:
             return False
-        if self.renamed is Renamed.DICT or match.lacks_required or self.names is None:
+        if self.renamed is Renamed.DICT or match.lacks_required or self.kept is None:
             return True
         # A field that was dropped earlier isn't the old name of one that is added now.
-        return self.kept is not None and any((name, each) not in self.kept for each in match.unknown)
+        return any((name, each) not in self.kept for each in match.unknown)
 
     def left_in(self, term: Any) -> list[int]:
         return [id(each) for each in _maps_in(term) if id(each) in self.left] if self.left else []
@@ -79,10 +79,12 @@ class Writing(Struct):
 
     Attributes:
         root, inherited: The whole term, and the unknown fields that it takes over from its predecessor.
+        mappings: The classes of its subclasses of ``dict``, which are stored as plain ones. None: nobody asks.
     """
 
     root: Any
     inherited: Mapping[Any, Any]
+    mappings: list[type] | None = None
     names: set[Atom] = field(default_factory=set)
     kept: set[tuple[str, str]] = field(default_factory=set)
 
@@ -122,9 +124,9 @@ def decode(codec: Codec, /, data: Data) -> Any:
     return read(codec, data, Renamed.OBJECT)
 
 
-def write(codec: Codec, term: Any, inherited: Mapping[Any, Any]) -> bytes:
+def write(codec: Codec, term: Any, inherited: Mapping[Any, Any], mappings: list[type] | None = None) -> bytes:
     """Encode a term for a store, and give it further unknown fields if it is an object."""
-    token = writing.set(state := Writing(term, inherited))
+    token = writing.set(state := Writing(term, inherited, mappings))
     try:
         data = codec.encode(term)
     finally:
@@ -264,9 +266,14 @@ def _object(name: Atom, struct: dict[Any, Any], state: Reading) -> Any:
     parts = state.left_in(match.attributes)
     if any(state.left[each][1] for each in parts):
         return struct
-    if state.takes_dict(name, match) or (parts and models.is_model(kind)):  # validation would fill in the defaults
-        if state.renamed is Renamed.UNSTATED:
-            _warn_if_renamed(name, kind, match)
+    is_renamed = state.may_be_renamed(name, match)
+    if is_renamed and state.renamed is Renamed.ERROR:
+        raise Misfit(
+            f"{match.difference()}. If you have dropped that field, put `{min(map(str, match.unknown)):.80} = None` "
+            f"into the class. If you have renamed it, annotate the state as `{kind.__name__} | dict`, and convert the "
+            "dict in init"
+        )
+    if is_renamed or (parts and models.is_model(kind)):  # validation would fill in the defaults
         state.left[id(struct)] = (struct, None)
         return struct
     if issubclass(kind, enum.Enum) and not issubclass(kind, enum.Flag):
@@ -274,15 +281,6 @@ def _object(name: Atom, struct: dict[Any, Any], state: Reading) -> Any:
         if isinstance(member, str) and member not in kind.__members__:
             raise Misfit(f"the enum has no member {str(member)!r}. Add it again; it may be an alias of another member")
     return match.build(classes.conversion(kind)[1], is_stored=True)
-
-
-def _warn_if_renamed(name: Atom, kind: type, match: Match) -> None:
-    if match.may_be_renamed and is_first(kind, "unstated"):
-        text = (
-            "init gets a stored %s as a dict, because %s. If you have dropped that field, add the line "
-            "`%.80s = None` to the class. If you have renamed it, convert the dict in init"
-        )
-        log.warning(text, name, match.difference(), min(map(str, match.unknown)))
 
 
 def _maps_in(term: Any) -> Iterator[Any]:

@@ -20,11 +20,15 @@ Report = Callable[[str], object]
 _report: Final[ContextVar[Report | None]] = ContextVar("barrel_p2p_loss_report", default=None)
 
 
-def refuse(loss: str) -> None:
-    """Raise ``EncodeError``, unless losses are tolerated."""
+def current() -> Report | None:
+    return _report.get()
+
+
+def refuse(loss: str, error: type[Exception] = EncodeError) -> None:
+    """Raise the error, unless losses are tolerated."""
     report = _report.get()
     if report is None:
-        raise EncodeError(loss)
+        raise error(loss)
     report(loss)
 
 

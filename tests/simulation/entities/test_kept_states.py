@@ -125,7 +125,7 @@ STATES = {
     "OrderedDict": lambda: OrderedDict(tea=1),
     "defaultdict": lambda: defaultdict(int, tea=1),
     "Options": lambda: Options(tea=1),
-    "inner": lambda: {"drinks": [Counter(tea=1)]},
+    "inner": lambda: [{"drinks": Counter(tea=1)}],
     "field": lambda: Poll(Counter(tea=1)),
 }
 
@@ -136,10 +136,9 @@ STATES = {
         (object, {"plain", "field"}),
         (Counter[str] | None, {"plain", "Counter"}),
         (OrderedDict | None, {"plain", "OrderedDict"}),
-        (dict[str, list[Counter[str]]] | None, {"plain", "inner"}),
+        (list[dict[str, Counter[str]]] | None, {"plain", "inner"}),
         (Poll | None, {"plain", "field"}),
     ],
-    ids=str,
 )
 @story
 async def test_a_mapping_is_saved_only_if_it_loads_as_its_class(world, annotation, accepted):
@@ -227,7 +226,6 @@ def keyed(annotation):
         (UUID, [UUID(int=1)], [str(UUID(int=1))]),
         (tuple[str, int], [("a", 1)], ["a"]),
     ],
-    ids=str,
 )
 def test_ref_checks_a_key_like_an_argument(annotation, fitting, wrong):
     kind = keyed(annotation)

@@ -206,10 +206,10 @@ def test_what_a_class_reads_or_changes_by_itself_is_not_dropped():
             converter_for(Parcel)({"height": {key: 2}})
 
 
-def test_the_log_names_the_line_that_erases_a_dropped_field(caplog):
+def test_the_error_names_the_line_that_erases_a_dropped_field():
     old = codec.encode({Atom("__struct__"): Atom("Elixir.Rule.Aliased"), Atom("note"): 1})
-    assert type(stored.read(codec, old, stored.Renamed.UNSTATED)) is dict
-    assert "`note = None`" in caplog.text
+    with pytest.raises(DecodeError, match="`note = None`"):
+        stored.read(codec, old, stored.Renamed.ERROR)
 
 
 @pytest.mark.parametrize("is_registered", [False, True])

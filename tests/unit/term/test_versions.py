@@ -37,7 +37,7 @@ def head(request):
 def start(release, source, data, annotation=""):
     """Open a state as a host does. Return the module, the state, and the function that encodes the next state."""
     shop = release(source + KEEPER.format(annotation))
-    codec = StateCodec(CODEC, state_type(shop.Keeper()))
+    codec = StateCodec(CODEC, state_type(shop.Keeper))
     return shop, codec.decode(data), codec.encode
 
 
@@ -165,7 +165,7 @@ def test_a_class_attribute_erases_a_field(release, head):
     assert type(state) is shop.Cart and b"tier" not in encode(state)
 
 
-@pytest.mark.parametrize("annotation", ["", ": Any", ": Cart | dict | None", ": 'Cart | dict[str, Any] | None'"])
+@pytest.mark.parametrize("annotation", [": Cart | dict | None", ": 'Cart | dict[str, Any] | None'"])
 @pytest.mark.parametrize("encode", [CODEC.encode_stored, CODEC.encode], ids=["today", "0.1.0"])
 @pytest.mark.parametrize("default", ["", " = 0"])
 def test_init_gets_a_dict_after_a_rename(release, head, annotation, encode, default):
@@ -174,30 +174,32 @@ def test_init_gets_a_dict_after_a_rename(release, head, annotation, encode, defa
     assert type(state) is dict and state["count"] == 3
 
 
-def test_an_annotation_rules_the_dict_out(release, head, caplog):
+@pytest.mark.parametrize("annotation", ["", ": Any", ": Cart | None"])
+@pytest.mark.parametrize("default", ["", " = 0"])
+def test_a_renamed_field_does_not_open_unless_init_takes_a_dict(release, head, annotation, default):
     data = CODEC.encode_stored(release(head + COUNT).Cart(count=3))
-    with pytest.raises(DecodeError, match="lacks the field 'number'"):
-        start(release, head + " number: int\n", data, ": Cart | None")
-    _, state, encode = start(release, head + " number: int = 0\n", data, ": Cart | None")
-    assert state.number == 0 and "lacks the field 'number', and has the unknown field 'count'" in caplog.text
-    assert start(release, head + COUNT, encode(state))[1].count == 3
+    both_ways = r"lacks the field 'number', and has the unknown field 'count'.*`count = None`.*`Cart \| dict`"
+    with pytest.raises(DecodeError, match=both_ways):
+        start(release, head + f" number: int{default}\n", data, annotation)
 
 
-@pytest.mark.parametrize(
-    ("annotation", "is_dict"),
-    [(": dict[str, Cart]", False), (": dict[str, Cart | dict]", True), (": dict | None", True), ("", True)],
-)
-def test_a_rename_inside_a_state(release, annotation, is_dict):
+def test_a_rename_inside_a_state(release):
     data = CODEC.encode_stored({"ann": release(CART + COUNT).Cart(3)})
-    shop, state, _ = start(release, CART + " number: int = 0\n", data, annotation)
-    assert type(state["ann"]) is (dict if is_dict else shop.Cart)
+    renamed = CART + " number: int = 0\n"
+    assert type(start(release, renamed, data, ": dict[str, Cart | dict]")[1]["ann"]) is dict
+    for annotation in ": dict[str, Cart]", ": dict | None", "":
+        with pytest.raises(DecodeError, match="unknown field 'count'"):
+            start(release, renamed, data, annotation)
 
 
-def test_a_state_of_0_2_0_opens_as_it_did_there(release):
-    data = CODEC.encode(release(CART + COUNT).Cart(3)) + CODEC.encode([b"shop:Cart"])
-    shop, state, _ = start(release, CART + TIER, data)
-    assert state == shop.Cart()
+@pytest.mark.parametrize("notes", [[], [[b"shop:Cart"]]], ids=["0.1.0", "0.2.0"])
+def test_the_rule_holds_for_the_states_of_old_releases(release, notes):
+    data = b"".join(map(CODEC.encode, [release(CART + COUNT).Cart(3), *notes]))
+    with pytest.raises(DecodeError, match="unknown field 'count'"):
+        start(release, CART + TIER, data)
     assert type(start(release, CART + TIER, data, ": Cart | dict")[1]) is dict
+    shop, state, _ = start(release, CART + TIER + " count = None\n", data)
+    assert state == shop.Cart()
 
 
 def test_a_field_that_was_dropped_earlier_makes_no_rename_of_a_new_one(release):

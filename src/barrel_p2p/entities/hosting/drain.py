@@ -18,7 +18,7 @@ from __future__ import annotations
 import logging
 from enum import Enum, auto
 from inspect import isawaitable
-from typing import Any, Final, Protocol
+from typing import Any, Final, NoReturn, Protocol
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.running import EntityProcess
@@ -32,6 +32,7 @@ from barrel_p2p.process.reasons import SHUTDOWN, TIMEOUT, user_traceback
 from barrel_p2p.process.stacks import stack_text
 from barrel_p2p.process.steps import cancels_of, is_unwinding
 from barrel_p2p.servers.callers import is_call
+from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.servers.method_calls import name_in
 from barrel_p2p.servers.methods import methods_of
 from barrel_p2p.servers.results import NOREPLY, Stop
@@ -75,6 +76,7 @@ class Drain:
 
     Attributes:
         is_idle: The process ends because nobody needs it, and not because it moves.
+        has_saved: The process has called ``save`` since its ``handoff`` began.
     """
 
     def __init__(self, entity: Draining, host: DrainingHost, *, is_idle: bool) -> None:
@@ -83,6 +85,8 @@ class Drain:
         self.is_idle = is_idle
         self._step = _Step.ALL_CALLS
         self._awaited = entity.open_calls()  # These were open when the present step began, and may still be.
+        self.has_saved = False
+        self._has_handed_over = False
         self._is_cut = False
         self._has_cancelled = False
         self._is_done = False  # The process ends because of the drain, and not by itself.
@@ -95,12 +99,20 @@ class Drain:
         if not self._is_cut:
             self._timers.start("cut", seconds, self._cut, f"{seconds:g} s")
 
-    def stop_if_done(self) -> None:
-        """Call this before the process waits for a message."""
+    def is_finished(self) -> bool:
+        """Whether the process has no call left to finish. Ask before it waits for a message."""
         self._advance()
-        if self._is_cut or not self._awaited:
-            self._is_done = True
-            raise Stop(SHUTDOWN)
+        return self._is_cut or not self._awaited
+
+    @property
+    def may_stay(self) -> bool:
+        """Whether the process has something to hand over, and nothing forces it to end."""
+        has_handoff = getattr(self._entity.server.handoff, "__func__", None) is not GenServer.handoff
+        return self.is_idle and has_handoff and not self._is_cut
+
+    def stop(self) -> NoReturn:
+        self._is_done = True
+        raise Stop(SHUTDOWN)
 
     def may_need(self, method: str) -> bool:
         """Whether an open call may depend on the waiting calls of a limited method."""
@@ -179,24 +191,35 @@ class Drain:
         return self._is_done
 
     async def hand_over(self) -> None:
-        """Save what ``handoff`` returns, unless the process has ended by itself."""
+        """Run ``handoff`` after the loop has ended, unless the process has ended by itself."""
         if not self._is_done:
             return
+        if not self._has_handed_over:
+            await self.try_handoff("%s moves without what it has done since its last save: %r", timeout=None)
+        self._entity.is_over = True
+
+    async def try_handoff(self, failure_text: str, *, timeout: float | None) -> bool:
+        """Save what ``handoff`` returns. Return whether that has succeeded, and otherwise log the error."""
         entity = self._entity
-        cancels = cancels_of(self._entity.process)
+        cancels = cancels_of(entity.process)
+        self.has_saved = False
         try:
-            state = entity.server.handoff()
-            if isawaitable(state):
-                state = await state
-            if state is not NOREPLY:
-                await entity.save_handoff(state)
+            async with self._host.context.timeout(timeout):
+                state = entity.server.handoff()
+                if isawaitable(state):
+                    state = await state
+                # A handoff that saves by itself has no need to return anything.
+                keeps_state = state is NOREPLY or (state is None and self.has_saved)
+                if not keeps_state:
+                    await entity.save_handoff(state)
         except BaseException as error:
             if is_unwinding(error, entity.process, cancels):
                 raise
-            text = "%s moves without what it has done since its last save: %r"
             extra = entity.activity.fields() | {"method": "handoff"}
-            log.error(text, entity.activity, error, exc_info=user_traceback(error), extra=extra)
-        entity.is_over = True
+            log.error(failure_text, entity.activity, error, exc_info=user_traceback(error), extra=extra)
+            return False
+        self._has_handed_over = True
+        return True
 
     def close(self) -> None:
         self._timers.close()

@@ -213,7 +213,7 @@ class HostDriver(Driver):
         server = fetched.server
         arguments: tuple[Any, ...] = (declared_key(server, key.term),)
         options = {}
-        match state_type(server).parameter:
+        match state_type(type(server)).parameter:
             case "position":
                 arguments += (fetched.state,)
             case "keyword":

@@ -64,6 +64,12 @@ class Restart(Struct, frozen=True):
     key: Key
 
 
+class Stayed(Struct, frozen=True):
+    """An idle process could not store its state, and so goes on."""
+
+    key: Key
+
+
 class Lingers(Struct, frozen=True):
     """The process of a key finishes its calls before it ends. It may need further messages for that."""
 
@@ -133,6 +139,7 @@ Event = (
     | NotRunning
     | Idle
     | Restart
+    | Stayed
     | Lingers
     | Ended
     | Fetched

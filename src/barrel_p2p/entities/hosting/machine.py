@@ -64,7 +64,7 @@ ItemT = TypeVar("ItemT")
 
 
 class _Stage(Enum):
-    """The lifecycle of a process. It may skip stages, but never returns to one."""
+    """The lifecycle of a process. It may skip stages, and returns to one only if it has ``Stayed``."""
 
     FETCHING = auto()  # Its state is on the way.
     STARTING = auto()  # ``Start`` was ordered.
@@ -424,9 +424,21 @@ class Host(TableMachine[events.Event, events.Action]):
         process = self._processes.get(event.key.id)
         if process is not None and process.pid is None:
             self._on_outdated(events.Outdated(event.key))
-        elif process is not None and not process.is_ending:
+        elif process is not None:
             process.needs_successor = True
+            if not process.is_ending:
+                self._end(process)
+
+    def _on_stayed(self, event: events.Stayed) -> None:
+        process = self._processes.get(event.key.id)
+        if process is None or not process.is_ending:
+            return
+        if process.needs_successor or self.views.is_moving(event.key):  # It has to end for another reason by now.
             self._end(process)
+            return
+        self._ending -= 1
+        process.stage = _Stage.RUNNING
+        self._answer_all(process)
 
     def _end(self, process: _Process, *, is_idle: bool = False) -> None:
         self._note_ending(process)

@@ -24,8 +24,9 @@ from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.record.waits import StoreWaits
 from barrel_p2p.errors import StaleEpoch, StateUnavailable
 from barrel_p2p.servers.gen_server import GenServer
-from barrel_p2p.storage.contract import MAX_RECORD, MAX_STATE, Claim
+from barrel_p2p.storage.contract import MAX_RECORD, MAX_STATE, Claim, unavailable
 from barrel_p2p.storage.due import due_of
+from barrel_p2p.term import tolerance
 from barrel_p2p.term.former_keys import has_byte_list
 
 
@@ -66,7 +67,7 @@ class StateLease:
         self._waits = waits
         self._key = key
         self._row = key.row()
-        self._codec = StateCodec(states.context.codec, state_type(server or GenServer()))
+        self._codec = StateCodec(states.context.codec, state_type(GenServer if server is None else type(server)))
         takes_state = self._codec.declared.parameter is not None
         self.needs_state = server is not None and (takes_state or has_atomic_methods(type(server)))
         self._claim: Claim | None = None
@@ -169,9 +170,21 @@ class StateLease:
             kind = self._states.kind
             raise ValueError(f"the state of {kind} {self._key!r} takes {len(data)} bytes, and may take {MAX_STATE}")
         self._context.check_size(len(data) + len(self._row))
+        if not data:
+            return lambda record: record.with_state(data)
         if not self._codec.declared.uses_state:
-            self._states.warn_of_unused_state()
-        return lambda record: record.with_state(data)
+            text = f"{self._states.kind} would never get its saved state back: write init(self, key, state=None)"
+            tolerance.refuse(text, TypeError)
+        report = tolerance.current()
+
+        def change(record: Record) -> Record:  # It runs once the key is claimed, and so the roster is known.
+            if (reason := self._states.why_not_lasting()) is not None:
+                if report is None:
+                    raise unavailable(reason)
+                report(reason)
+            return record.with_state(data)
+
+        return change
 
     async def write(self, change: Change) -> None:
         """Change the record. Raises as ``Store.write`` does, or ``ValueError`` if it becomes too large."""

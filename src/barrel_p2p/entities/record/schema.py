@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Mapping, MutableMapping
 from functools import lru_cache
 from types import NoneType, UnionType
@@ -11,10 +12,12 @@ from msgspec import Struct, field
 
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.servers.methods import methods_of
-from barrel_p2p.term import models, plain_classes, stored, unknown_fields
+from barrel_p2p.servers.parameters import Parameters
+from barrel_p2p.term import models, plain_classes, stored, tolerance, unknown_fields
 from barrel_p2p.term.annotations import Converter, converter_for, hints_of
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.hints import alternatives, signature_of
+from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.stored import Renamed
 
 StateParameter = Literal["position", "keyword"] | None
@@ -61,9 +64,23 @@ class StateCodec(Struct, gc=False):
         if state is None:
             self._unknown = {}
             return b""
-        data = stored.write(self._codec, state, self._unknown if _class_of(state) is self._class else {})
+        mappings: list[type] = []
+        data = stored.write(self._codec, state, self._unknown if _class_of(state) is self._class else {}, mappings)
+        if mappings:
+            self._check_mappings(data, mappings)
         self._follow(state)
         return data
+
+    def _check_mappings(self, data: bytes, saved: list[type]) -> None:
+        """The methods of a ``Counter`` differ from those of a ``dict``. Only loading shows what rebuilds one."""
+        loaded: list[type] = []
+        state = stored.read(self._codec, data, Renamed.OBJECT, self.declared.convert)
+        tolerance.unchecked(stored.write, self._codec, state, {}, loaded)
+        for kind in Counter(saved) - Counter(loaded):
+            remedy = f"Save dict(value), and make the {kind.__name__} again in init"
+            if kind in (Counter, OrderedDict):
+                remedy = f"Name {kind.__name__} in the annotation of init's state, or of its field. Or save dict(value)"
+            tolerance.refuse(f"a {kind.__name__} in this state would load as a dict. {remedy}")
 
     def _follow(self, state: Any) -> None:
         if (kind := _class_of(state)) is not self._class:
@@ -77,14 +94,50 @@ def _class_of(state: Any) -> type:
     return models.origin(kind) if models.is_model(kind) else kind
 
 
-def state_type(server: GenServer) -> StateType:
-    return _declared(type(server).init)
+def state_type(server: type[GenServer]) -> StateType:
+    return _declared(server.init)
 
 
 def declared_key(server: GenServer, key: Any) -> Any:
     """A key with the type that ``init`` declares."""
     convert = parameter_converter(type(server).init, 1)
     return key if convert is None else convert(key)
+
+
+def check_key(server: type[GenServer], key: Any) -> None:
+    """Raise TypeError for a key that ``init`` doesn't declare, because ``"42"`` is another entity than ``42``."""
+    parameters = _parameters_of(server.init)
+    if not parameters.positional:
+        return
+    name = parameters.positional[0]
+    try:
+        declared = parameters.accepted(name, key)
+        if declared is not key and term_key(declared) != term_key(key):
+            raise TypeError(f"{name} would become {declared!r:.80}")
+        if not isinstance(declared, kind := _class_of_key(server.init, name)):
+            raise TypeError(f"{name} must be {kind.__name__}, not {type(key).__name__}")
+    except TypeError as error:
+        raise TypeError(
+            f"{server.__name__}.ref({key!r:.80}) has a key that its init doesn't take: {error}. {_twin_of(key)} is "
+            "another key, with a state of its own, so convert the key. If states are saved under such keys, widen the "
+            "annotation in init to keep them"
+        ) from None
+
+
+@lru_cache(maxsize=256)
+def _class_of_key(init: Callable[..., Any], name: str) -> type:
+    """A class such as ``UUID``, which the check of arguments leaves alone. Its text is another key too."""
+    hint = hints_of(init).get(name)
+    return hint if type(hint) is type and hint.__module__ != "builtins" else object
+
+
+def _twin_of(key: Any) -> str:
+    if isinstance(key, str) and key.isdecimal():
+        return key[:80]
+    return repr(str(key)) if type(key) is int else "A value of the declared type"
+
+
+_parameters_of = lru_cache(maxsize=256)(Parameters)
 
 
 def may_need_state(make: Callable[[], GenServer]) -> bool:
@@ -129,16 +182,10 @@ def _renamed(annotation: Any) -> Renamed:
     """Whether an annotation admits a dict in place of an object, as ``Cart | dict`` and ``list[Line | dict]`` do."""
     is_union = get_origin(annotation) in (Union, UnionType)
     members = [each for each in get_args(annotation) if each is not NoneType] if is_union else [annotation]
-    origins = [get_origin(each) or each for each in members]
     kinds = [kind for kind, _ in alternatives(annotation)]
     if any(each in _MAPPINGS for each in kinds) and any(map(_has_fields, kinds)):
         return Renamed.DICT
-    found = [Renamed.OBJECT]
-    for member, origin in zip(members, origins, strict=True):
-        if origin in (Any, object) or (origin in (list, tuple, *_MAPPINGS) and not get_args(member)):
-            found.append(Renamed.UNSTATED)
-        found += map(_renamed, get_args(member))
-    return max(found)
+    return max((_renamed(part) for member in members for part in get_args(member)), default=Renamed.ERROR)
 
 
 def _has_fields(kind: Any) -> bool:

@@ -23,7 +23,6 @@ from barrel_p2p.storage.due import DueIndex
 from barrel_p2p.storage.embedded.due import ReplicaIndexes
 from barrel_p2p.storage.embedded.kind import KindStore
 from barrel_p2p.storage.service import Stores, refuse_marked, write_mark
-from barrel_p2p.support.repeat_log import OnceLog
 from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.term.types import Atom
 
@@ -69,7 +68,6 @@ class StateStore:
         self._has_saved: Callable[[], None] | None = has_saved
         self._origin = options.origin("store")
         self._disagreement: str | None = None
-        self._once = OnceLog(log)
         self.has_only_reminders = False  # The entities may set reminders, but take no state.
         self._check: StoreCheck | None = None
         self.stepped_at = -inf
@@ -167,9 +165,14 @@ class StateStore:
         """Whether an entity of the kind may have a state, as far as this host has heard."""
         return self.embedded is None or self.embedded.has_saved
 
-    def warn_of_unused_state(self) -> None:
-        text = "%s saves a state that its init doesn't take: write init(self, key, state=None)"
-        self._once.warning(text, self.kind)
+    def why_not_lasting(self) -> str | None:
+        """Say why a state that is saved now would end with this run of its hosts."""
+        if not self.context.is_client or self.embedded is None or not self.embedded.has_only_clients:
+            return None
+        return (
+            f"only clients host {self.kind!r}, and a client has no lasting disk. Register the kind on a Node too, or "
+            "set the option entity_store"
+        )
 
     def is_ready(self) -> bool:
         return self._is_in_use if self.embedded is None else self.embedded.is_ready

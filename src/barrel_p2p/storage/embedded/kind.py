@@ -125,14 +125,19 @@ class KindStore:
             self._stall = stall
             log.warning("the states of %r on %s: %s", self.driver.kind, self._context.name, reason)
 
-    def _warn_of_last_copy(self) -> None:
-        name = self._context.name
+    @property
+    def has_only_clients(self) -> bool:
+        """Whether no voter has a lasting disk."""
         roster = self.machine.roster
-        if roster is None or not self.has_saved or not has_ephemeral_name(name):
+        return roster is not None and all(has_ephemeral_name(voter.name) for voter in roster.voters())
+
+    def _warn_of_last_copy(self) -> None:
+        """No new state is saved on clients alone. But the last other host may have left its states to them."""
+        name = self._context.name
+        if not self.has_saved or not has_ephemeral_name(name):
             return
         was_last_copy = self._is_last_copy
-        has_only_clients = all(has_ephemeral_name(voter.name) for voter in roster.voters())
-        self._is_last_copy = self.machine.is_voter() and has_only_clients
+        self._is_last_copy = self.has_only_clients and self.machine.is_voter()
         if self._is_last_copy and not was_last_copy:
             log.warning(
                 "the saved states of %r will be lost when %s stops, because only clients hold them, and a client has "
