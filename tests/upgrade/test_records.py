@@ -62,13 +62,13 @@ def test_atomic_calls_and_their_reminders_take_effect_once_in_a_rolling_upgrade(
     assert hosts[BERLIN].ask("accounts") == [[sorted(["first", *done]), sorted(done), ["first"]]] * len(replies)
 
 
-def test_nested_calls_and_retries_pass_between_two_releases_in_both_directions(start, last_release):
+def test_retries_pass_between_two_releases_and_so_do_the_nested_calls_of_the_old_one(start, last_release):
     old, new = hosts = start(last_release, "bank.py", BERLIN), start(TODAY, "bank.py", LISBON)
     for host in hosts:
         host.ask("host_tills")
     block_until(lambda: all(host.ask("owners_of_tills") == NAMES for host in hosts), 60)
-    assert old.ask("pay_all", "first") == new.ask("pay_all", "first")
-    assert new.ask("pay_all", "second") == old.ask("pay_all", "second")
+    assert old.ask("pay_all", "first", BERLIN) == new.ask("pay_all", "first", BERLIN)
+    assert new.ask("pay_all", "second", BERLIN) == old.ask("pay_all", "second", BERLIN)
     assert new.ask("add", "third") == old.ask("add", "third") == [17] * 8
     new.terminate()  # The earlier release now answers from the records of today's.
     assert old.ask("add", "third") == [17] * 8

@@ -67,18 +67,6 @@ class Account(Entity):
                 return bytes(3 << 20)
 
     @method(atomic=True)
-    async def pay(self, to: str, amount: int, pause: float = 0):
-        await Account.ref(to, request_id=(self.request_id, "pay")).add(amount)
-        self.events.append(("paid", to))
-        await asyncio.sleep(pause)
-        self.balance -= amount
-        await self.save(self.balance)
-
-    @method(atomic=True)
-    async def pay_through(self, middle: str, to: str):
-        await Account.ref(middle, request_id=(self.request_id, "through")).pay(to, 1)
-
-    @method(atomic=True)
     async def statement(self, size: int):
         return bytes(size)
 
@@ -217,46 +205,19 @@ async def test_an_outside_id_survives_its_caller_and_a_restart_of_all_hosts(worl
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("request_id", [None, "key 1"])
-@story
-async def test_a_nested_call_with_a_derived_id_is_not_repeated_with_its_method(world, events, request_id):
-    hosts = await bank(world)
-    owner, caller = owner_and_other(hosts, "ann")
-    paying = caller.run(Account.ref("ann", timeout=60, request_id=request_id).pay, "shop", 3, 2)
-    await world.until(lambda: count(events, "paid"))
-    owner.kill()
-    await paying
-    await caller.run(Account.ref("bob", timeout=60, request_id=request_id).pay, "shop", 3)
-    assert count(events, "paid") == 3
-    assert [await caller.run(Account.ref(key).read) for key in ("ann", "bob", "shop")] == [-3, -3, 6]
-
-
-@pytest.mark.slow
-@story
-async def test_a_method_is_repeated_if_its_nested_call_outlasts_its_own_timeout(world):
-    hosts = await bank(world)
-    owner, caller = owner_and_other(hosts, "shop")
-    payer = next(key for key in map(str, range(50)) if caller.node.entities.owner(Account, key) == caller.name)
-    await caller.run(Account.ref(payer).pay, "shop", 1)
-    owner.power_off()
-    await caller.run(Account.ref(payer, timeout=60).pay, "shop", 1)
-    assert [await caller.run(Account.ref(key).read) for key in (payer, "shop")] == [-2, 2]
-
-
-@pytest.mark.slow
 @story
 async def test_the_record_of_a_hot_key_follows_its_callers_and_not_their_calls(world):
     hosts = await bank(world)
 
     async def add_often():
         for _ in range(30):
-            await Account.ref("ann").add(1)
-            await Account.ref("bob").pay("ann", 1)
+            await Account.ref("ann", timeout=5).add(1)
+            await Account.ref("bob").add(1)
 
     await asyncio.gather(*(host.run(add_often) for host in hosts for _ in range(2)))
     assert len((await record_of(hosts[0], "ann")).replies) <= 12
     await asyncio.sleep(40)
-    assert await hosts[0].run(Account.ref("ann").add, 1) == Receipt(361)
+    assert await hosts[0].run(Account.ref("ann").add, 1) == Receipt(181)
     assert len((await record_of(hosts[0], "ann")).replies) == 1
 
 
@@ -266,7 +227,7 @@ async def test_a_key_remembers_its_last_outside_ids_and_makes_a_rush_wait(world,
     monkeypatch.setattr(replies, "MAX_PINNED", 8)
     (host,) = await bank(world, size=1)
     for number in range(20):
-        await host.run(Account.ref("ann", request_id=number).add, 1)
+        await host.run(Account.ref("ann", timeout=5, request_id=number).add, 1)
     assert len((await record_of(host, "ann")).replies) == 5
     assert await host.run(Account.ref("ann", request_id=15).add, 1) == Receipt(16)
 
@@ -434,14 +395,6 @@ async def test_a_full_record_keeps_its_replies_on_a_host_whose_clock_is_ahead(wo
     assert await caller.run(Account.ref("ann").read) == 14
 
 
-@story
-async def test_two_chains_of_calls_with_one_outside_id_stay_apart(world):
-    (host,) = await bank(world, size=1)
-    for key in "ann", "bob":
-        await host.run(Account.ref(key, request_id="key 1").pay_through, "bank", "shop")
-    assert [await host.run(Account.ref(key).read) for key in ("bank", "shop")] == [-2, 2]
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize("others", ["many", "large"])
 @story
@@ -545,7 +498,7 @@ async def test_a_caller_keeps_its_reply_when_another_one_with_its_id_is_done(wor
 async def test_an_id_with_very_many_callers_is_pinned_until_their_timeouts(world, monkeypatch):
     monkeypatch.setattr(replies, "MAX_EXTERNAL", 1)
     (host,) = await bank(world, size=1)
-    add = Account.ref("ann", request_id="order").add
+    add = Account.ref("ann", timeout=5, request_id="order").add
     await asyncio.gather(*(host.run(add, 1) for _ in range(5 * replies.MAX_CALLERS)))
     (reply,) = (await record_of(host, "ann")).replies.values()
     assert len(reply.callers) <= replies.MAX_CALLERS

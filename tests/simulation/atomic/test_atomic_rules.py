@@ -108,17 +108,33 @@ async def test_a_key_is_the_same_in_a_second_run_and_differs_otherwise(world, ho
 
 
 @story
-async def test_a_key_has_no_scope_and_a_derived_id_gets_one_warning(world):
+async def test_a_key_has_no_scope(world):
+    keys = []
+
     async def work(self):
-        await tea((self.request_id, "old")).add(10)
-        await tea(idempotency_key()).add(1)
-        return idempotency_key()
+        keys.append(idempotency_key())
+        await tea(keys[-1]).add(1)
 
     host = await shop(world, work)
-    keys = [await host.run(Job.ref(key, request_id="same").now) for key in (1, 2)]
-    await asyncio.sleep(60)
-    assert [await host.run(tea(key).add, 1) for key in keys] == [11, 22]
-    assert len(logged(world, "use idempotency_key()")) == 1
+    for key in 1, 2:
+        await host.run(Job.ref(key, request_id="same").later)
+        await asyncio.sleep(60)
+    assert [await host.run(tea(key).add, 1) for key in keys] == [1, 2]
+
+
+@pytest.mark.parametrize("make_id", [idempotency_key, lambda: "own", lambda: None], ids=["key", "own id", "no id"])
+@pytest.mark.parametrize("in_task", [False, True])
+@story
+async def test_an_atomic_method_cannot_call_one_of_another_entity(world, make_id, in_task):
+    async def work(self):
+        await self.save("placed")
+        adding = tea(make_id()).add(1)
+        await (asyncio.ensure_future(adding) if in_task else adding)
+
+    host = await shop(world, work)
+    with pytest.raises(CallError, match=r"TypeError.*Use an outbox.*remind_after"):
+        await host.run(Job.ref(1).now)
+    assert [await host.run(host.node.entities.state, *each) for each in [(Job, 1), (Stock, "tea")]] == [None, None]
 
 
 @story
@@ -170,21 +186,6 @@ def test_a_new_field_of_a_named_tuple_counts_only_if_it_differs_from_its_default
     assert len({digest_with(3, 5), digest_with(3, 5, "g"), digest_with(3, 5, "kg", "g")}) == 3
 
 
-@pytest.mark.parametrize("make_id", [idempotency_key, lambda: None])
-@story
-async def test_a_refusal_after_a_nested_call_is_final_and_stores_nothing_else(world, make_id):
-    async def work(self):
-        await self.save("placed")
-        await tea(make_id()).add(-1)
-
-    host = await shop(world, work)
-    for count in 1, 2:
-        with pytest.raises(SoldOut):
-            await host.run(Job.ref(1, request_id="order").now)
-        assert await host.run(tea().add, 1) == count
-    assert await host.run(host.node.entities.state, Job, 1) is None
-
-
 @pytest.mark.slow
 @story
 async def test_a_reply_is_held_until_its_reminder_has_finished_and_blocks_no_other_caller(world, monkeypatch):
@@ -214,9 +215,12 @@ async def test_one_run_may_make_more_calls_with_its_own_ids_than_a_key_can_hold(
     monkeypatch.setattr(replies, "MAX_HELD", 2)
 
     async def work(self):
-        return [await tea(f"line {number}").add(1) for number in range(4)]
+        counts.extend([await tea(f"line {number}").add(1) for number in range(4)])
 
-    assert await (await shop(world, work)).run(Job.ref(1).now) == [1, 2, 3, 4]
+    counts = []
+    await (await shop(world, work)).run(Job.ref(1).later)
+    await world.until(lambda: counts, 30)
+    assert counts == [1, 2, 3, 4]
 
 
 @pytest.mark.parametrize("amount", [1, -1], ids=["answered", "refused"])
@@ -272,7 +276,7 @@ async def test_a_paused_caller_sends_nothing_after_its_deadline(world):
     host = await shop(world, work)
     client = await world.client(contact_nodes=[host.name])
     for delay in 0.01, 0.03, 0.1, 0.5, 2:
-        call, began = client.run(Job.ref(1).now), world.now
+        call, began = client.run(Job.ref(1, timeout=5).now), world.now
         await asyncio.sleep(delay)
         client.block(6)
         with pytest.raises(CallTimeout):

@@ -2,13 +2,13 @@
 
 import asyncio
 import logging
-from contextlib import suppress
 
 import pytest
 
-from barrel_p2p import CallError, Entity, Overloaded, Refused, idempotency_key, method
+from barrel_p2p import Entity, Overloaded, Refused, idempotency_key, method
 from barrel_p2p.entities import wire
 from barrel_p2p.entities.atomic import holds, replies
+from barrel_p2p.entities.atomic.holds import Holds
 from barrel_p2p.entities.atomic.receiver import AckReceiver
 from barrel_p2p.entities.atomic.wire import Ack, encode_acks
 from barrel_p2p.entities.record.record import decode
@@ -59,10 +59,6 @@ class Job(Entity):
         self.state = state
 
     @method(atomic=True)
-    async def now(self):
-        return await self.work()
-
-    @method(atomic=True)
     async def later(self, seconds=0):
         await self.remind_after("work", seconds)
 
@@ -105,6 +101,24 @@ async def booked(world, host, key="shop"):
     return count
 
 
+@pytest.fixture
+def abandons_hold(monkeypatch):
+    """A work whose first run ends as if its host had died, and whose second run takes another branch."""
+
+    async def lists_nothing(*_):
+        pass
+
+    async def work(self):
+        runs.append(self.key)
+        if len(runs) == 1:
+            await book()
+            raise Refused("it has died")
+
+    runs = []
+    monkeypatch.setattr(Holds, "failed", lists_nothing)
+    return work
+
+
 async def use_for_hours(world, host, hours):
     for _ in range(hours):
         host.jump_clock(HOUR)
@@ -144,14 +158,12 @@ async def test_a_hold_lasts_as_long_as_its_reminder(world, monkeypatch, retries)
 
 @pytest.mark.slow
 @story
-async def test_a_hold_that_nobody_renews_ends_after_a_day_of_use_and_a_restore_renews_it(world, tmp_path):
-    async def work(self):
-        await book()
-        raise RuntimeError
-
-    host, _ = await shop(world, work)
-    with pytest.raises(CallError):
-        await host.run(Job.ref(1, request_id="may come again").now)
+async def test_a_hold_that_nobody_renews_ends_after_a_day_of_use_and_a_restore_renews_it(
+    world, abandons_hold, tmp_path
+):
+    host, _ = await shop(world, abandons_hold)
+    await host.run(Job.ref(1).later)
+    await asyncio.sleep(5)
     for _ in range(3):
         await host.stop()
         host.jump_clock(48 * HOUR)
@@ -170,15 +182,16 @@ async def test_a_hold_that_nobody_renews_ends_after_a_day_of_use_and_a_restore_r
 @pytest.mark.slow
 @pytest.mark.parametrize("is_abandoned", [True, False], ids=["abandoned", "of a failing reminder"])
 @story
-async def test_only_an_abandoned_hold_ends_after_a_day_in_which_nobody_uses_its_key(world, events, is_abandoned):
+async def test_only_an_abandoned_hold_ends_after_a_day_in_which_nobody_uses_its_key(
+    world, events, request, is_abandoned
+):
     async def work(self):
         if not events:
             await book()
         raise RuntimeError
 
-    host, _ = await shop(world, work)
-    with suppress(CallError):
-        await host.run(Job.ref(1, request_id="once").now if is_abandoned else Job.ref(1).later)
+    host, _ = await shop(world, request.getfixturevalue("abandons_hold") if is_abandoned else work)
+    await host.run(Job.ref(1).later)
     await asyncio.sleep(5)
     for hour in range(27):
         if hour % 10 == 0:
@@ -192,18 +205,13 @@ async def test_only_an_abandoned_hold_ends_after_a_day_in_which_nobody_uses_its_
 
 @pytest.mark.slow
 @story
-async def test_aging_does_not_outweigh_the_saves_on_the_other_side_of_a_partition(world):
-    async def work(self):
-        await book()
-        raise RuntimeError
-
+async def test_aging_does_not_outweigh_the_saves_on_the_other_side_of_a_partition(world, abandons_hold):
     def app(node):
-        for kind in Ledger, type("Job", (Job,), {"work": work}):
+        for kind in Ledger, type("Job", (Job,), {"work": abandons_hold}):
             node.entities.register(kind, on_partition="serve")
 
     hosts = await world.cluster(2, app)
-    with pytest.raises(CallError):
-        await hosts[0].run(Job.ref(1, request_id="once", timeout=30).now)
+    await hosts[0].run(Job.ref(1).later)
     await asyncio.sleep(10)
     world.cut(*hosts)
     await asyncio.sleep(40)
@@ -320,23 +328,6 @@ async def test_the_end_of_a_run_releases_nothing_until_it_is_certainly_stored(wo
     assert await count_held(host, Ledger, "shop") == 1
 
 
-@story
-async def test_no_other_task_saves_while_a_failed_method_lists_its_holds(world):
-    saves = []
-
-    async def work(self):
-        await book()
-        saves.append(asyncio.ensure_future(self.save("what the method has left")))
-        return lambda: "this reply can't be stored"
-
-    host, _ = await shop(world, work)
-    with pytest.raises(CallError):
-        await host.run(Job.ref(1).now)
-    await host.run(asyncio.gather, *saves, return_exceptions=True)
-    record = await record_of(host, Job, 1)
-    assert record.holds and not record.state
-
-
 # --- finished work blocks nobody --------------------------------------------------------------------------------------
 
 
@@ -362,7 +353,7 @@ async def test_a_release_survives_its_host_and_starts_no_entity(world, events, e
     assert events == ["init"] and not await jobs.run(jobs.node.entities.running, "job")
 
 
-@pytest.mark.parametrize("end", ["cancel", "delete", "replace", "another branch", "its caller gives up"])
+@pytest.mark.parametrize("end", ["cancel", "delete", "replace", "another branch"])
 @story
 async def test_a_run_that_ends_without_repeating_its_call_releases_the_reply(world, end):
     skips = False
@@ -373,8 +364,7 @@ async def test_a_run_that_ends_without_repeating_its_call_releases_the_reply(wor
             raise RuntimeError
 
     host, _ = await shop(world, work)
-    with suppress(CallError):
-        await host.run(Job.ref(1).now if end == "its caller gives up" else Job.ref(1).later)
+    await host.run(Job.ref(1).later)
     await asyncio.sleep(10)
     assert await count_held(host, Ledger, "shop") == 1
     match end:
@@ -432,10 +422,13 @@ async def test_a_run_that_fills_a_key_alone_gets_an_error_that_names_the_limit(w
             try:
                 await book(step, 100_000, timeout=None)
             except Overloaded as error:
-                return step, str(error)
+                return ends.append((step, str(error)))
 
+    ends = []
     host, _ = await shop(world, work)
-    steps, text = await host.run(Job.ref(1).now)
+    await host.run(Job.ref(1).later)
+    await world.until(lambda: ends, 30)
+    ((steps, text),) = ends
     assert steps == 11 and "4096 replies or 512 KiB" in text
 
 
@@ -465,10 +458,9 @@ async def test_a_deleted_entity_stays_deleted(world, events, is_local):
 
     jobs, ledgers = await shop(world, work, is_local)
     await booked(world, jobs)
-    running = jobs.run(Job.ref(1).now)
+    await jobs.run(Job.ref(1).later)
     await asyncio.sleep(0.4)
     await ledgers.run(ledgers.node.entities.delete, Ledger, "shop")
-    await running
     await asyncio.sleep(20)
     assert events == ["init"] and not (await record_of(ledgers, Ledger, "shop")).encode()
 

@@ -66,6 +66,7 @@ class Till(Entity):
 
     @method(atomic=True)
     async def pay_all(self) -> list[int]:
+        """Only a host of 0.12.0 makes these calls."""
         return [await Till.ref(key, timeout=PATIENCE, request_id=(self.request_id, 1)).add(1, "") for key in KEYS]
 
 
@@ -88,8 +89,9 @@ class Bank:
     async def owners_of_tills(self):
         return sorted({str(self.node.entities.owner(Till, key)) for key in KEYS})
 
-    async def pay_all(self, request_id):
-        return [await Till.ref(key, timeout=PATIENCE, request_id=request_id).pay_all() for key in range(8)]
+    async def pay_all(self, request_id, host):
+        payers = [key for key in range(200) if self.node.entities.owner(Till, key) == host][:8]
+        return [await Till.ref(key, timeout=PATIENCE, request_id=request_id).pay_all() for key in payers]
 
     async def add(self, request_id):
         return [await Till.ref(key, timeout=PATIENCE, request_id=request_id).add(1, "") for key in KEYS]

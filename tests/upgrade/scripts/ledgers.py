@@ -26,7 +26,7 @@ class Ledgers:
             async def init(self, key, state=None):
                 self.state = state
 
-            init.__annotations__ = {"key": eval(key_type, namespace), "state": eval(state_type, namespace)}
+            init.__annotations__.update({"key": eval(key_type, namespace), "state": eval(state_type, namespace)})
 
             @method
             async def put(self, state):

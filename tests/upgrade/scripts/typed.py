@@ -55,13 +55,11 @@ class Wallet(Entity):
         return Stop()
 
     @method(atomic=True)
-    async def pay(self, payee: str) -> int:
-        """Pays once by a nested call, and once through the outbox."""
+    async def pay(self, payee: str) -> None:
         await self.remind_after(idempotency_key(), 0, payload=payee)
-        return await wallet(payee, idempotency_key("now")).add(1)
 
     async def handle_reminder(self, name: str, payload: str) -> None:
-        await wallet(payload, idempotency_key("later")).add(10)
+        await wallet(payload, idempotency_key("later")).add(11)
         await wallet(payload).open()
 
 
@@ -107,7 +105,7 @@ async def atomic_calls(node, host):
 
 async def outbox(node, payer_host, payee_host):
     payee = new_key(node, payee_host)
-    assert await wallet(new_key(node, payer_host)).pay(payee) == 1
+    await wallet(new_key(node, payer_host)).pay(payee)
     await wallet(payee).wait()
     assert await wallet(payee).read() == 11
 

@@ -17,7 +17,6 @@ is among the callee's most recent ones. A call with an ``idempotency_key`` keeps
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
 from itertools import count
 from math import ceil, inf
@@ -27,7 +26,7 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic import wire
 from barrel_p2p.entities.atomic.acks import Acks
 from barrel_p2p.entities.atomic.outgoing import MARGIN_S, AtomicCall
-from barrel_p2p.entities.atomic.running import PinnedCall, Run, current_run
+from barrel_p2p.entities.atomic.running import current_run
 from barrel_p2p.entities.atomic.verdicts import Verdict, final_error, in_doubt, judge, public_error
 from barrel_p2p.entities.atomic.wire import NOT_ATOMIC, CallHeader, digest
 from barrel_p2p.entities.keys import id_of
@@ -38,9 +37,6 @@ from barrel_p2p.process.call import GEN_CALL, gen_call
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.reasons import TIMEOUT, is_signal, is_word
 from barrel_p2p.support.backoff import Backoff
-from barrel_p2p.support.repeat_log import OnceLog
-
-log = logging.getLogger("barrel_p2p.entities")
 
 BACKOFF: Final = Backoff(0.02, 1.0)
 
@@ -54,19 +50,22 @@ class AtomicCalls:
         self._acks = acks
         self._prefix = context.rng.randbytes(wire.ID_BYTES - 6)
         self._numbers = count()
-        self._once = OnceLog(log)
 
     async def call(
         self, to: ServerName, request: Any, names: tuple[str, ...], timeout: float | None, given_id: Any
     ) -> Any:
         if timeout is None:
             timeout = inf  # A call with None would bypass the router of entities.
-        call = AtomicCall(to, request, names, timeout, given_id, self._header(request, given_id))
         run = current_run()
-        if run is not None:
-            run.has_called = True
-            if given_id is not None:  # Without an id, a second run would make a new call.
-                self._join(call, run)
+        if run is not None and run.reminder is None:
+            raise TypeError(
+                f"an atomic method of {run.entity.activity} can't call an atomic method of {to!r}, because that call "
+                "would stay in effect if its own failed. Use an outbox: `await self.remind_after(idempotency_key(), 0, "
+                "payload=...)` here, and the call with `request_id=idempotency_key()` in handle_reminder"
+            )
+        call = AtomicCall(to, request, names, timeout, given_id, self._header(request, given_id))
+        if run is not None and given_id is not None:  # Without an id, a second run would make a new call.
+            call.join(run)
         try:
             return await self._make(call)
         except CallError as error:
@@ -98,12 +97,6 @@ class AtomicCalls:
         return CallHeader(
             wire.external_id(given_id), digest(request)[: wire.DIGEST_BYTES], is_external=True, ticket=unique
         )
-
-    def _join(self, call: AtomicCall, run: Run) -> None:
-        if call.is_derived_from(run):
-            text = "%s derives an id from self.request_id, which holds only within that call: use idempotency_key()"
-            self._once.warning(text, run.entity.activity, cause=run.entity.kind)
-        call.join(run, self._context.now())
 
     async def _retry(self, call: AtomicCall) -> Any:
         deadline = self._context.now() + call.retry_s
@@ -159,7 +152,7 @@ class AtomicCalls:
         header.acknowledged = self._acks.to_carry(address, call.ticket)  # those of earlier calls to this callee
         header.pinned_s = min(ceil(call.pinned_s), wire.MAX_PINNED_S)
         if call.run is not None:
-            header.step = call.run.count_kept()  # A callee gives more room to a run that keeps many replies.
+            header.step = len(call.run.holds)  # A callee gives more room to a run that keeps many replies.
         if call.hold is not None:
             header.pinned_s = max(header.pinned_s, HOLD_S)
             header.step -= 1  # The reply of this call doesn't count.
@@ -173,22 +166,9 @@ class AtomicCalls:
         size = 0
         with suppress(EncodeError):  # The reason of a refusal on this node may be any value.
             size = len(self._context.codec.encode(reply))
-        run = call.run
-        if run is None or not _leaves_reply_to(run, call):
+        run, hold = call.run, call.hold
+        # A call in a task may end after its run. If that run's result isn't stored, it is repeated, so its hold stays.
+        if run is None or hold is None or (run.is_stored and not run.is_open):
             self._acks.add(call.to, call.ticket, size)
-        elif call.hold is None:
-            run.pinned.append(PinnedCall(call.to, call.ticket, size))
         elif run.is_open:
-            run.reply_bytes[call.hold] = size
-
-
-def _leaves_reply_to(run: Run, call: AtomicCall) -> bool:
-    """Whether the end of the run acknowledges the reply of a call. Otherwise the call does that at once.
-
-    A run is open until its handler returns, and a call in a task may end later. A run whose result isn't stored by then
-    will be repeated, so its hold stays.
-    """
-    if call.hold is not None:
-        return run.is_open or not run.is_stored
-    has_dropped_hold = call.header.is_external
-    return run.is_open and not has_dropped_hold
+            run.reply_bytes[hold] = size

@@ -82,19 +82,19 @@ class Holds:
 
     # --- what runs report ---------------------------------------------------------------------------------------------
 
-    def with_list(self, run: Run, change: Change, wait_s: int = 0) -> Change:
+    def with_list(self, run: Run, change: Change) -> Change:
         """Let a change also list the holds of a run."""
         if not run.holds and not run.entity.lease.latest.holds:
             return change
-        return lambda record: change(record).with_holds(run.digest(), self._list(run, record, wait_s))
+        return lambda record: change(record).with_holds(run.digest(), self._list(run, record))
 
-    def _list(self, run: Run, record: Record, wait_s: int = 0) -> RunHolds:
+    def _list(self, run: Run, record: Record) -> RunHolds:
         earlier = record.holds.get(run.digest())
         now_ms = self._context.calendar.wall_ms()
         if earlier is None:
-            return RunHolds(tuple(run.holds), run.reminder, now_ms + DUE_MS, now_ms, wait_s)
+            return RunHolds(tuple(run.holds), run.reminder, now_ms + DUE_MS, now_ms, wait_s=0)
         holds = tuple(dict.fromkeys((*earlier.holds, *run.holds)))
-        return replace(earlier, holds=holds, due_ms=now_ms + DUE_MS, wait_s=wait_s)
+        return replace(earlier, holds=holds, due_ms=now_ms + DUE_MS)
 
     def is_listed(self, run: Run) -> bool:
         if not run.holds:
@@ -102,17 +102,14 @@ class Holds:
         listed = run.entity.lease.latest.holds.get(run.digest())
         return listed is not None and run.holds.keys() <= set(listed.holds)
 
-    async def failed(self, run: Run, wait_s: int = 0) -> None:
+    async def failed(self, run: Run) -> None:
         """List the holds of a run that has failed, because its next attempt may not come, or take another branch."""
         if run.entity.lease.is_stored and not self.is_listed(run):
             with suppress(Exception):  # The store may be the user's. The failure of the run is what gets reported.
-                await run.entity.write(self.with_list(run, lambda record: record, wait_s))
+                await run.entity.write(self.with_list(run, lambda record: record))
 
     def finished(self, run: Run) -> None:
         """The end of a run is stored. If no other process has run it, no late copy of an answered call can arrive."""
-        if run.is_first:
-            for call in run.pinned:
-                self._acks.add(call.to, call.ticket, call.reply_bytes)
         record = run.entity.lease.latest
         if not run.holds and not record.holds:
             return

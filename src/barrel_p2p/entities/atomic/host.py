@@ -14,7 +14,7 @@ import asyncio
 import logging
 from contextlib import suppress
 from functools import partial
-from math import ceil, inf
+from math import inf
 from typing import Any, Final
 
 from msgspec import Struct
@@ -22,7 +22,6 @@ from msgspec import Struct
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic import wire
 from barrel_p2p.entities.atomic.arguments import former_digests, normal_digest
-from barrel_p2p.entities.atomic.holds import Holds
 from barrel_p2p.entities.atomic.replies import Replies
 from barrel_p2p.entities.atomic.running import AtomicState, EntityProcess, Run, atomic_state, running
 from barrel_p2p.entities.atomic.wire import RETRY, CallHeader
@@ -40,7 +39,6 @@ from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.codec import is_term
 from barrel_p2p.term.former_keys import former_form, has_byte_list
-from barrel_p2p.term.refusals import with_class
 
 log = logging.getLogger("barrel_p2p.entities")
 
@@ -90,9 +88,8 @@ class _Request(Struct):
 class AtomicMethods:
     """Runs the atomic methods of one kind."""
 
-    def __init__(self, context: ServiceContext, holds: Holds) -> None:
+    def __init__(self, context: ServiceContext) -> None:
         self._context = context
-        self._holds = holds
         self._has_refused: set[str] = set()
         self._has_warned = False
         # A second run was refused with these tickets. A late call of the first run must not succeed behind its back.
@@ -127,15 +124,8 @@ class AtomicMethods:
 
     def _new_run(self, entity: EntityProcess, request: _Request) -> Run:
         header = request.header or CallHeader(self._context.rng.randbytes(wire.ID_BYTES))
-        return Run(
-            entity,
-            header.id,
-            header.is_first,
-            request_id=header.id.hex() if request.given is None else request.given,
-            is_external=header.is_external,
-            pinned_until=self._context.now() + header.pinned_s,
-            first_step=header.step,
-        )
+        request_id = header.id.hex() if request.given is None else request.given
+        return Run(entity, header.id, header.is_first, request_id)
 
     async def _look_up(
         self, entity: EntityProcess, state: AtomicState, request: _Request, header: CallHeader
@@ -193,18 +183,17 @@ class AtomicMethods:
             memory = self._memory_of(entity.server)
         state.run = run
         try:
-            result = await self._perform(run, request)
+            result = await run.perform(entity.run_method(request.call))
             if _was_raised(result):  # Only returning commits.
-                await self._failed(run)
                 _discard(entity, state, starts_again=True)
                 return result
             value = _reply_in(result)
             if not isinstance(value, Refused):
                 state.run = None
-                await self._store(run, request, value, run.changes)
+                await self._store(run, request, value)
                 run.is_stored = True
                 return result
-            await self._note_refusal(run, request, value)
+            await self._note_refusal(run, request)
             if result is value and run.ended is None and self._is_unchanged(entity, request, memory):
                 return result
             _discard(entity, state, starts_again=True)
@@ -219,30 +208,15 @@ class AtomicMethods:
             if run.ended is not None:
                 run.ended.set()
 
-    async def _perform(self, run: Run, request: _Request) -> Any:
-        try:
-            return await run.perform(run.entity.run_method(request.call))
-        except Stop:  # The method has crashed.
-            await self._failed(run)
-            raise
-
-    async def _failed(self, run: Run) -> None:
-        """Anybody may retry an external id at any time, so the holds of such a call stay until they expire."""
-        if not run.is_external:
-            await self._holds.failed(run, wait_s=max(ceil(run.pinned_until - self._context.now()), 1))
-
-    async def _note_refusal(self, run: Run, request: _Request, refusal: Refused) -> None:
+    async def _note_refusal(self, run: Run, request: _Request) -> None:
         header = request.header
-        if run.has_called:  # Other tasks still can't save meanwhile, as they would save what the method has left.
-            await self._store(run, request, with_class(refusal, is_term), [])
-            return
         if header is None:
             return
         if not header.is_first or (header.is_external and not run.entity.lease.is_settled):
             try:
                 await run.entity.write(lambda record: record)
             except Exception as error:  # The store may be the user's.
-                raise await self._not_stored(run, request, error) from None
+                raise self._not_stored(run, request, error) from None
         if header.pinned_s >= HOLD_S and not header.is_first:
             put_newest(self._fenced, header.ticket, True, MAX_FENCED)
 
@@ -253,8 +227,8 @@ class AtomicMethods:
         self._has_refused.add(request.method.name)
         return memory is not None and memory == self._memory_of(entity.server)
 
-    async def _store(self, run: Run, request: _Request, value: Any, changes: list[Change]) -> None:
-        entity = run.entity
+    async def _store(self, run: Run, request: _Request, value: Any) -> None:
+        entity, changes = run.entity, run.changes
         header = request.header
         try:
             if header is not None:
@@ -264,22 +238,20 @@ class AtomicMethods:
                 if header.is_external and has_byte_list(request.given):
                     digests += (PLAIN_ID,)
                 data = self._context.codec.encode(value)
-                reply = StoredReply(data, header.arguments, run.is_external, pinned_s=0, until_ms=0, callers=digests)
+                reply = StoredReply(data, header.arguments, header.is_external, pinned_s=0, until_ms=0, callers=digests)
                 changes.append(partial(self._with_reply, entity, header, reply))
-            if changes or run.holds:
-                await entity.write(self._holds.with_list(run, partial(_apply, changes)))
+            if changes:
+                await entity.write(partial(_apply, changes))
         except Exception as error:  # The store may be the user's.
-            raise await self._not_stored(run, request, error) from None
-        self._holds.finished(run)
+            raise self._not_stored(run, request, error) from None
 
-    async def _not_stored(self, run: Run, request: _Request, error: Exception) -> Stop:
+    def _not_stored(self, run: Run, request: _Request, error: Exception) -> Stop:
         """Return the end of a process whose write has failed."""
         if isinstance(error, StaleEpoch):
             return Stop(SHUTDOWN)
         entity = run.entity
         assert entity.atomic is not None
         entity.atomic.run = run  # Other tasks must not save what the method has left.
-        await self._failed(run)
         return entity.crash("handle_call", request.method.function, request.call.request, _fault_of(error))
 
     def _memory_of(self, server: GenServer) -> bytes | None:

@@ -5,19 +5,18 @@ callee has little room. So a caller says for how long it may ask, and *acknowled
 
 Usually only the caller itself retries, until its timeout. It *pins* the reply for that time.
 
-But the caller may be a *run*: the execution of an atomic method or of a reminder. After a crash, another process
-repeats the run, perhaps much later, and repeats the ids that the program gives to its calls. So a run *holds* those
-replies until it has ended for good. Its entity stores the holds, and renews them (``holds.py``). A released hold leaves
-the reply for a *guard* time, because a replaced process may still be in the same run.
+But the caller may be a *run* of a reminder. After a crash, another process repeats the run, perhaps much later, and
+repeats the ids that the program gives to its calls. So a run *holds* those replies until it has ended for good. Its
+entity stores the holds, and renews them (``holds.py``). A released hold leaves the reply for a *guard* time, because a
+replaced process may still be in the same run.
 
-=================================  ===========  ================  ===================
-the id                             external     kept by           acknowledged
-=================================  ===========  ================  ===================
-none given: the library makes one  no           a pin             at once
-given outside a run                yes          a pin             at once
-given in a run                     yes          a hold            at the end of a run
-derived from a run's own id        as that id   a hold or a pin   at the end of a run
-=================================  ===========  ================  ===================
+=================================  ========  =======  ===================
+the id                             external  kept by  acknowledged
+=================================  ========  =======  ===================
+none given: the library makes one  no        a pin    at once
+given outside a run                yes       a pin    at once
+given in a run                     yes       a hold   at the end of a run
+=================================  ========  =======  ===================
 
 An *external* id is one that a program has chosen. Several callers may share it, so each has a *ticket*, and
 acknowledges only that. The callee then still remembers its most recent external ids.
@@ -55,7 +54,6 @@ class AtomicCall(Struct):
         given_id: The id that the program has chosen, or None.
         run: The run that would repeat this call with the same id.
         hold: It exists while the reply is to be held for that run.
-        repeatable_s: For a derived id, how much longer that run may be repeated. Otherwise 0.
         last_error: That of the latest attempt that has failed.
         was_rejected: An attempt has raised ``Overloaded``.
         may_have_run: The method may have begun, in this run or an earlier one. The program's error gets this value.
@@ -71,7 +69,6 @@ class AtomicCall(Struct):
     header: CallHeader
     run: Run | None = None
     hold: Hold | None = None
-    repeatable_s: float = 0.0
     last_error: CallError | None = None
     was_rejected: bool = False
     may_have_run: bool = False
@@ -85,7 +82,7 @@ class AtomicCall(Struct):
     @property
     def pinned_s(self) -> float:
         """How long the reply is needed if it isn't held."""
-        return self.retry_s + MARGIN_S + self.repeatable_s
+        return self.retry_s + MARGIN_S
 
     @property
     def ticket(self) -> bytes:
@@ -95,35 +92,15 @@ class AtomicCall(Struct):
     def has_idempotency_key(self) -> bool:
         return isinstance(self.given_id, str) and self.given_id.startswith(KEY_PREFIX)
 
-    def is_derived_from(self, run: Run) -> bool:
-        """Whether the given id is or contains the ``request_id`` of a run, as programs of 0.3.0 make their ids."""
-        if run.request_id is None or self.has_idempotency_key:
-            return False
-        if self.given_id == run.request_id:
-            return True
-        return isinstance(self.given_id, tuple) and run.request_id in self.given_id
-
-    def join(self, run: Run, now: float) -> None:
+    def join(self, run: Run) -> None:
         """Become part of a run. The ticket is the same whenever that run is repeated, and differs for other runs."""
         self.run = run
         self.header.is_first = run.is_first
         self.may_have_run = not run.is_first
-        if self.is_derived_from(run):
-            self._join_with_derived_id(run, now)
-        elif self.has_idempotency_key and self.given_id in run.keys:
+        if self.has_idempotency_key and self.given_id in run.keys:
             self._hold_for(run, self._ticket_of_unique_id(run))
         else:
             self._hold_for(run, digest((run.scope(), self.header.id)))
-
-    def _join_with_derived_id(self, run: Run, now: float) -> None:
-        """Another entity may run a call with the same ``request_id``, so this call's id also needs the run's scope."""
-        self.header.id = digest((run.scope(), self.given_id))
-        self.header.is_external = run.is_external
-        self.repeatable_s = max(run.pinned_until - now, 0)
-        if run.is_external:
-            self._hold_for(run, self._ticket_of_unique_id(run))
-        else:  # The run is repeated only until ``pinned_until``, so a pin suffices. The id is its own ticket.
-            self.header.ticket = b""
 
     def _ticket_of_unique_id(self, run: Run) -> bytes:
         """An id that is unique to a run needs no id of the run in its ticket. Stored holds depend on this formula."""

@@ -260,7 +260,7 @@ def describe_limit(*, is_held: bool) -> str:
     size = f"{MAX_BYTES >> 10} KiB"
     if is_held:
         return (
-            f"A key holds at most {MAX_HELD} replies or {size} for unfinished reminders and atomic methods, and up to "
+            f"A key holds at most {MAX_HELD} replies or {size} for unfinished reminders, and up to "
             "twice as much for those that have begun. Return smaller replies, or split the work among several reminders"
         )
     return f"A key keeps at most {MAX_PINNED} replies or {size} for retries. Return smaller replies"

@@ -1,4 +1,4 @@
-"""One run of an atomic method or of ``handle_reminder``. Either may run again, and then repeats its own calls."""
+"""One run of an atomic method or of ``handle_reminder``. Either may run again. A reminder then repeats its calls."""
 
 from __future__ import annotations
 
@@ -18,7 +18,6 @@ from barrel_p2p.entities.record.record import Change, Hold, Record, ReminderId
 from barrel_p2p.entities.request import Call
 from barrel_p2p.errors import NotInProcess
 from barrel_p2p.process.current import current
-from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import Process
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.servers.results import Stop
@@ -107,14 +106,6 @@ def atomic_state(context: ServiceContext, entity: EntityProcess, record: Record)
     return entity.atomic
 
 
-class PinnedCall(Struct):
-    """An answered call whose reply is pinned for as long as its run may be retried."""
-
-    to: ServerName
-    ticket: bytes
-    reply_bytes: int
-
-
 class Run(Struct):
     """What a run has done so far.
 
@@ -122,11 +113,9 @@ class Run(Struct):
         id: It identifies the call or the reminder within its entity.
         is_first: No other process can have begun the same work.
         request_id: ``Entity.request_id``. A reminder has none.
-        is_external: The work may be retried even after ``pinned_until``.
         changes: What an atomic method has staged.
-        has_called: It has made an atomic call, whatever the outcome.
+        reminder: None for an atomic method, which makes no atomic calls, and so has no holds.
         former_row: The row in which its reminder was set, if the record has moved since.
-        first_step: The number of replies that are kept for the runs that have called it.
         keys: The idempotency keys that it has made.
         holds: The replies that other keys may hold for it.
         reply_bytes: The size of each held reply that has arrived.
@@ -137,17 +126,12 @@ class Run(Struct):
     id: Any
     is_first: bool
     request_id: Any = None
-    is_external: bool = True
-    pinned_until: float = 0.0
     changes: list[Change] = []
-    has_called: bool = False
     reminder: ReminderId | None = None
     former_row: bytes | None = None
-    first_step: int = 0
     keys: set[str] = set()
     holds: dict[Hold, None] = {}
     reply_bytes: dict[Hold, int] = {}
-    pinned: list[PinnedCall] = []
     ended: asyncio.Event | None = None
     is_open: bool = True  # The handler has not returned yet.
     is_stored: bool = False
@@ -162,9 +146,6 @@ class Run(Struct):
     def digest(self) -> bytes:
         """The key of its holds in the record."""
         return digest(self.id)
-
-    def count_kept(self) -> int:
-        return self.first_step + len(self.holds) + len(self.pinned)
 
     async def perform(self, handler: Awaitable[Any]) -> Any:
         token = running.set(self)

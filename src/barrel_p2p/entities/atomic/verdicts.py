@@ -9,7 +9,6 @@ from typing import Final
 from barrel_p2p.entities.atomic import replies, wire
 from barrel_p2p.entities.atomic.outgoing import AtomicCall
 from barrel_p2p.entities.atomic.wire import NOT_ATOMIC, RETRY
-from barrel_p2p.entities.keys import id_of
 from barrel_p2p.errors import CallError, CallTimeout, NodeDown, NoProc, Overloaded, Refused, StateUnavailable
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.reasons import KILLED, SHUTDOWN, STATE_UNAVAILABLE, TIMEOUT, is_signal, is_word
@@ -53,16 +52,10 @@ def judge(call: AtomicCall, error: CallError, attempt: int, *, has_time: bool) -
 
 def _fills_callee_alone(call: AtomicCall) -> bool:
     """Whether the replies of a call's own run leave no room for it, so that waiting is in vain."""
-    run = call.run
-    if run is None:
+    if call.run is None or call.hold is None or not call.has_idempotency_key:
         return False
-    if call.hold is not None and call.has_idempotency_key:
-        target = call.hold.kind, call.hold.row
-        sizes = [size for hold, size in run.reply_bytes.items() if (hold.kind, hold.row) == target]
-    elif not call.header.is_external:
-        sizes = [each.reply_bytes for each in run.pinned if id_of(each.to.name) == id_of(call.to.name)]
-    else:
-        return False
+    target = call.hold.kind, call.hold.row
+    sizes = [size for hold, size in call.run.reply_bytes.items() if (hold.kind, hold.row) == target]
     return not replies.leave_room(sizes, call.header)
 
 

@@ -108,7 +108,7 @@ class HostDriver(Driver):
         self.acks = AckReceiver(context, self._entities, self.edit, send)
         self.holds = Holds(context, router.acks, self.edit)
         self.reminders = OwnReminders(states, self.migration, self.health, self.holds)
-        self.atomic = AtomicMethods(context, self.holds)
+        self.atomic = AtomicMethods(context)
         self.alarms = Alarms(states, machine.views, self.edit, self.holds, self.health.reminder_done)
         states.due_changed = self.alarms.written
         states.layout.on_records.append(self.alarms.search)

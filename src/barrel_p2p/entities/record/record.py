@@ -139,7 +139,8 @@ class RunHolds(Struct, frozen=True, array_like=True, gc=False):
     Attributes:
         reminder: The holds are needed while the record has this reminder.
         due_ms: Otherwise, the owner of the key releases them from this time on.
-        wait_s: It first waits this long on its own clock, because a caller may still retry the run.
+        wait_s: It first waits this long on its own clock, because a caller may still retry the run. Only stored
+            holds of atomic methods have that.
     """
 
     holds: tuple[Hold, ...]
