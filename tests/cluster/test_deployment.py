@@ -314,7 +314,7 @@ def test_a_container_with_several_addresses_names_its_node_by_one(tmp_path: Path
     skip_without_namespaces()
     (tmp_path / "hosts").write_text("".join(f"{line}\n" for line in hosts))
     (tmp_path / "shop.py").write_text("async def main(node):\n    open('name', 'w').write(node.name)\n")
-    environ = os.environ | {"PATH": PATH, "RESOLV_MULTI": "on"}
+    environ = os.environ | {"PATH": PATH, "RESOLV_MULTI": "on", "BARREL_CLUSTER_SECRET": secrets.token_hex()}
     if any(line.endswith("shop") for line in hosts):
         environ["BARREL_CONTACT_NODES"] = "dns:shop@shop"
     with Switch(1) as switch:

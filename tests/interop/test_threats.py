@@ -27,6 +27,7 @@ from barrel_p2p.auth.keys import Identity
 from barrel_p2p.distribution.connect import carrier_quic
 from barrel_p2p.distribution.key_rotation import NAME, ROTATED
 from foreign import ForeignError, ForeignNode
+from foreign.handshake import Handshake
 from foreign.relay import Relay
 from harness.async_tests import async_fixture
 from harness.internals import runtime_of
@@ -150,6 +151,43 @@ async def test_a_stolen_cookie_lets_a_new_name_in_with_tofu_but_not_in_strict_mo
     await until(lambda: alice.nodes() == [EVE])
     with pytest.raises(ForeignError, match="untrusted_key"):
         await eve.dial(strict.name, strict.listen_address)
+
+
+@pytest.mark.parametrize("cluster_secret", [None, "a-secret-from-which-the-keys-follow"])
+async def test_who_answers_a_first_dial_can_relay_the_proof_of_a_cookie_but_not_of_a_secret(
+    cluster_secret: str | None, stack: AsyncExitStack, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Eve lacks the cookie. She passes Bob's challenge to Alice, who takes her for Carol, and the answer to Bob."""
+    challenge, proof = asyncio.Future(), asyncio.Future()
+
+    class Relaying(Handshake):
+        async def as_acceptor(self) -> None:
+            self._challenge = await challenge
+            await super().as_acceptor()
+
+        async def _read(self) -> bytes:
+            data = await super()._read()
+            if data.startswith(b"r"):
+                proof.set_result(data[5:])
+            elif data.startswith(b"N") and not challenge.done():
+                challenge.set_result(self._take_challenge(data))
+                await proof
+            return data
+
+        def _digest(self, challenge: int) -> bytes:
+            return proof.result()
+
+    monkeypatch.setattr("foreign.node.Handshake", Relaying)
+    alice, bob = [await started(stack, tmp_path, name, cluster_secret=cluster_secret) for name in ("alice", "bob")]
+    carol, eve = [await stack.enter_async_context(ForeignNode(name, cookie="?")) for name in ("carol@127.0.0.1", EVE)]
+    dials = alice.connect(carol.name, await carol.listen()), eve.dial(bob.name, bob.listen_address)
+    errors = await asyncio.gather(*dials, return_exceptions=True)
+    if cluster_secret is None:
+        await until(lambda: bob.nodes() == [EVE])
+        assert EVE in bob.keys.pins
+    else:
+        assert all("untrusted_key" in repr(error) or error.reason == "untrusted_key" for error in errors)
+        assert not bob.nodes() and not proof.done()
 
 
 async def test_a_list_of_nodes_without_keys_does_not_give_away_a_pinned_name(

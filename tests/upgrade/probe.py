@@ -96,6 +96,7 @@ def settings(names: set[str]) -> Iterator[str]:
             variable = f"BARREL_{option.name.upper()}"
             if _accepts(load, None, {"BARREL_COOKIE": COOKIE, variable: text}):
                 yield f"{variable}={text}"
+            file.touch(0o600)
             file.write_text(f"{option.name} = {json.dumps('none' if value is None else value)}")
             if _accepts(load, file, {}):
                 yield file.read_text()

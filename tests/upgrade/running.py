@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -21,13 +22,16 @@ class Program(Command):
 
     Args:
         directory: The working directory, which has the default ``data_dir`` and the log.
+        inside: The command that runs it in a network namespace.
         options: Those of ``Node``.
     """
 
-    def __init__(self, release: Release, file: str, directory: Path, name: str, **options: Any) -> None:
+    def __init__(
+        self, release: Release, file: str, directory: Path, name: str, *, inside: Sequence[str] = (), **options: Any
+    ) -> None:
         self.release = release
         log = directory / f"{len(list(directory.glob('*.log'))):02}-{name}-{release.commit}.log"
-        words = [release.python, SCRIPTS / file, json.dumps({"name": name, "cookie": COOKIE, **options})]
+        words = [*inside, release.python, SCRIPTS / file, json.dumps({"name": name, "cookie": COOKIE, **options})]
         super().__init__(name, words, log=log, patience=PATIENCE, cwd=directory)
         self.await_start()
 

@@ -50,7 +50,7 @@ HEADERS: Final = {
 
 def site(source: Source, hosts: Sequence[str], token: str | None, node: Node | None) -> Starlette:
     """The application. Without ``token`` there is no page, and without ``node`` only the page."""
-    routes: list[Route | Mount] = [Route("/", PlainTextResponse(NEEDS_TOKEN, 403))]
+    routes: list[Route | Mount] = [Route("/", PlainTextResponse(NEEDS_TOKEN, 403), methods=["GET"])]
     if node is not None:
         routes += _of_the_node(node)
     if token is not None:
