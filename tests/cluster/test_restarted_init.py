@@ -105,7 +105,7 @@ FUNCTIONS = {
 }
 
 REGISTRATIONS = {
-    "election.lead": lambda node: node.election.lead("x"),
+    "election.lead": lambda node: node.election.lead("x", quorum=None),
     "election.lead with a quorum": lambda node: node.election.lead("x", quorum=1),
     "entities.export": lambda node: node.entities.export(Echo),
     "entities.register": lambda node: node.entities.register(Echo),

@@ -294,7 +294,7 @@ def stand(node: Node, names: list[Any], **options: Any) -> list[Any]:
     """Start a candidate for each name."""
 
     async def candidate(name: Any) -> None:
-        node.election.lead(name, **options)
+        node.election.lead(name, **{"quorum": None, **options})
         while True:
             match await receive():
                 case (_, name, ("elected", fence)):

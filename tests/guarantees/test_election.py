@@ -94,9 +94,12 @@ async def test_each_way_to_end_a_leader_without_a_quorum(site):
 
 
 @promise("election", "starting-nodes")
-async def test_a_node_whose_contact_is_down_leads_for_itself(site):
+async def test_a_node_whose_contact_is_down_leads_only_once_it_has_joined(site):
     alone = await site.start(1)
     await alone.do(program.stand, NAMES)
+    await asyncio.sleep(3)  # A candidate needs a second.
+    assert not any(await alone.do(program.fences, NAMES))
+    await site.start(0)
     await leads(alone)
 
 

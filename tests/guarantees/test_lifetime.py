@@ -163,7 +163,7 @@ async def test_the_block_of_a_stopped_node_learns_that_nobody_sees_it(cluster, c
     assert "has stopped" not in caplog.text
     for _ in range(2):
         node.groups.join("group")
-    node.election.lead("leader")
+    node.election.lead("leader", quorum=None)
     assert caplog.text.count(f"{node.name} has stopped") == 2
     with pytest.raises(NoProc, match="has stopped"):
         node.registry.register("service")

@@ -97,7 +97,7 @@ async def test_each_watch_gives_the_present_and_then_its_changes(node):
     node.registry.register("x")
     node.groups.join("x")
     node.groups.join("x", scope="other")
-    node.election.lead("x")
+    node.election.lead("x", quorum=None)
     service = Service("x", me, node.name, {})
     assert await asyncio.gather(*readers) == [[1], [[service]], [[me]], [me], [MapChange("x", 1, False)], []]
 
@@ -115,7 +115,7 @@ async def test_a_change_that_is_undone_gives_no_item(node):
     node.registry.unregister("x")
     node.groups.join("x")
     node.groups.leave("x")
-    node.election.lead("x")
+    node.election.lead("x", quorum=None)
     node.election.resign("x")
     assert [await news(watch) for watch in watches] == [[]] * 6
 

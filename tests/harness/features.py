@@ -60,7 +60,7 @@ class Shop:
     async def _listen(self, node):
         node.pubsub.subscribe("orders")
         node.gossip.subscribe("notices")
-        node.election.lead("buyer")
+        node.election.lead("buyer", quorum=None)
         node.election.lead("auditor", quorum=self.quorum)
         while True:
             match await receive():

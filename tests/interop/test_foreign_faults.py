@@ -77,7 +77,7 @@ async def test_a_node_that_wakes_leaves_erlang_no_leader_or_service_of_a_node_th
     erl = await erlang("erl")
     alice = await cluster.node("alice", peers={erl.name: erl.address})
     alice.registry.register("db")
-    alice.election.lead("job")
+    alice.election.lead("job", quorum=None)
     erl.library.join()
     await alice.join(erl.name)
     sleeper = await cluster.member("sleeper", contact_nodes=[alice.name], peers={erl.name: erl.address})

@@ -217,7 +217,7 @@ async def test_an_erlang_node_and_ours_take_over_the_work_of_a_killed_node(
         assert {alice.placement.place(key) for key in keys} == set(everybody)
         for key in keys:
             await alice.reminders.remind_after(key, 0.5)
-        alice.election.lead("job", priority=-1)
+        alice.election.lead("job", priority=-1, quorum=None)
         await bob.kill()
         fired = work.fired
         while len(fired) < len(keys):
@@ -264,7 +264,7 @@ async def test_erlang_nodes_that_are_no_neighbours_follow_each_other_while_they_
     monkeypatch.setattr("barrel_p2p.membership.erlang.leases.TTL_MS", 3000)
 
     alice = await cluster.node("alice", lease_ms=1000)
-    alice.election.lead("job")
+    alice.election.lead("job", quorum=None)
     async with ForeignNode(ERL, cookie=COOKIE) as erl, ForeignNode(ERL2, cookie=COOKIE) as leader:
         leader.library.work.lead("job", leader.pid(), 1)
         for node in (erl, leader):

@@ -34,7 +34,7 @@ async def test_a_restarted_node_does_not_revive_its_leader_even_for_a_moment(clu
         erl.library.work.lead("job", erl.pid(), 1)
         await meet(alice, erl)
         await until(lambda: alice.election.leader("job"))
-        alice.election.lead("job")
+        alice.election.lead("job", quorum=None)
     _, _, (_, fence) = await receive(timeout=20)
 
     alice.keys.unpin(ERL)

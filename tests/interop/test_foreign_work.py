@@ -52,7 +52,7 @@ class ErlangMember:
 
 async def test_an_erlang_node_learns_all_from_a_python_neighbour(tmp_path: Path) -> None:
     async with beside_foreign(tmp_path, healthy=False) as (alice, erl, channel):
-        alice.election.lead("x")
+        alice.election.lead("x", quorum=None)
         _, _, (_, fence) = await receive(timeout=10)
         await alice.reminders.remind("later", time.time() + 1000, 7)
         member = ErlangMember(erl, channel)

@@ -44,16 +44,42 @@ BREAKS = (
     # Nodes and their options
     Break("a node without a secret, whose name"),
     Break("a node, client or command without a secret"),
-    Break("`second_cookie` or `trust_mode"),
+    Break(
+        "`second_cookie` or `trust_mode",
+        tests=(
+            "cluster/distribution/test_second_cookie.py::test_it_comes_from_a_file_or_a_variable_and_is_never_shown",
+        ),
+    ),
     Break("`BARREL_COOKIE` or another variable"),
     Break("a name that ends with `@localhost`"),
     Break("a configuration file with a secret"),
-    Break("the page of `web.app(node)`"),
+    Break("the page of `web.app(node)`", api=("GET /page", "GET /plotly")),
     Break("a PostgreSQL URL with `channel_binding=require`"),
     Break("`active_size` of 1 or 2"),
     Break("a directory with a literal `~`"),
     Break("`node.subscribe`"),
     # Processes, servers and pools
+    Break(
+        "`election.lead` or `election.lock` without",
+        api=(
+            "barrel_p2p.Node.election.lead(quorum): parameter is now required",
+            "barrel_p2p.Node.election.lock(quorum): parameter is now required",
+        ),
+        tests=(
+            "cluster/cluster/test_election.py::test_a_candidate_leads_by_priority_until_it_resigns_or_dies",
+            "cluster/cluster/test_election.py::test_wrong_arguments_are_refused",
+            "cluster/node/test_thread_reads.py::test_each_read_survives_changes",
+            "guarantees/test_watches.py::test_each_watch_gives_the_present_and_then_its_changes",
+            "guarantees/test_watches.py::test_a_change_that_is_undone_gives_no_item",
+            "simulation/cluster/test_locks.py::test_mistakes_are_reported",
+            "simulation/cluster/test_locks.py::test_one_holder_at_a_time_growing_tokens_and_every_waiter_gets_through",
+        ),
+        programs={"docs/reference/election.md main.py": ('lead("feed")', 'lead("feed", quorum=None)')},
+    ),
+    Break(
+        "a lock, a global name or a leadership",
+        tests=("simulation/global_names/test_user_locks.py::test_a_client_without_a_cluster_waits_for_it_only_once",),
+    ),
     Break("`rpc_cast`"),
     Break(
         "a `publish` or `broadcast` after",

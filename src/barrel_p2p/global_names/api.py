@@ -14,7 +14,8 @@ from barrel_p2p.global_names.events import SyncAsked
 from barrel_p2p.global_names.functions import ResolveFunction, check_signature
 from barrel_p2p.global_names.members.names import MemberNames
 from barrel_p2p.global_names.members.table import Holder
-from barrel_p2p.global_names.user_locks import Transaction, UserLocks, check_lock, checked_nodes
+from barrel_p2p.global_names.turns import Transaction, Turns
+from barrel_p2p.global_names.user_locks import UserLocks, check_lock, checked_nodes
 from barrel_p2p.global_names.wire import METHODS, PYTHON_FUNCTION, ResolveName
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.process.time_slice import cooperative
@@ -39,6 +40,7 @@ class Global:
         self._driver = driver
         self._names = names
         self._locks = locks
+        self._turns = Turns(locks)
 
     async def register_name(
         self,
@@ -66,6 +68,7 @@ class Global:
             CallTimeout: Not all nodes have agreed in time. The text names the nodes that this node waits
                 for. The name may still be registered later.
             EncodeError: The name isn't an Erlang term.
+            NotConnected: This node is a client without contacts or connections.
             NotSupported: With ``erlang_global``, an Erlang node runs an unknown version of ``global``.
             TypeError: ``pid`` isn't a pid, ``resolve`` is a function and the process is on another node, or the
                 function can't take three arguments.
@@ -173,18 +176,13 @@ class Global:
             timeout: Seconds to wait. None waits for ever, as OTP does.
 
         Returns:
-            False if the resource is still locked after the retries.
+            False if the resource is still locked after the retries, or this node still lacks its cluster.
 
         Raises:
             CallTimeout: The lock is not set.
+            NotConnected: This node is a client without contacts or connections.
             NotInProcess: The caller isn't a process of this node.
         """
-        return await self._set_lock(lock, nodes, retries, timeout)
-
-    async def _set_lock(
-        self, lock: tuple[Any, Any], nodes: Iterable[str] | None, retries: int | None, timeout: float | None
-    ) -> bool:
-        """Entering the block of ``trans`` doesn't give way, as the public method would."""
         check_lock(lock)
         if retries is not None and not (isinstance(retries, int) and retries >= 0):
             raise ValueError(f"retries must be None or a whole number from 0, not {retries!r:.80}")
@@ -206,12 +204,16 @@ class Global:
 
         >>> async with node.global_.trans((Atom("printer"), uuid4())):
         ...     await print_page()
+
+        The tasks of one process take turns. Blocks may nest, and a task that starts inside a block shares its lock if
+        it names the same requester. Only the outermost block frees the lock.
         """
         if callable(nodes) and not isinstance(nodes, Iterable):
             advice = "call it inside `async with node.global_.trans(lock):`"
             raise TypeError(f"trans takes no function, unlike Erlang's global:trans: {advice}")
         chosen = checked_nodes(nodes)
-        return Transaction(self._locks, lock, chosen, lambda: self._set_lock(lock, chosen, None, timeout))
+        deadline = self._names.deadline
+        return Transaction(self._turns, lock, chosen, lambda: deadline(f"the lock of {lock[0]!r}", timeout))
 
 
 def _method(resolve: ResolveName | ResolveFunction) -> Any:

@@ -6,16 +6,15 @@ frees the lock when the process ends or its connection is lost. The protocol has
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable
 from contextlib import ExitStack
 from typing import Final
-
-from msgspec import Struct
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import NoProc, NotInProcess
 from barrel_p2p.global_names.core import AROUND_NAME, MAX_BYTES, is_storable
 from barrel_p2p.global_names.wire import GLOBAL, SERVER, LockId
+from barrel_p2p.membership.joining.attachment import keeps_locks
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.peer import PathState, Peer, PeerChanged, State
 from barrel_p2p.membership.service import Membership
@@ -48,7 +47,7 @@ class UserLocks:
             await self._joining.settled()
         pause = 0.0
         failures = 0
-        while not await self._try(lock, nodes):
+        while not await self._try(lock, nodes, is_patient=retries is None):
             failures += 1
             if retries is not None and failures > retries:
                 return False
@@ -58,7 +57,7 @@ class UserLocks:
 
     def release(self, lock: LockId, nodes: list[Atom] | None) -> dict[Atom, Request]:
         """Free a lock without waiting, so that a cancelled task can do it too. ``wait`` takes the result."""
-        locks = self._held.get(self._caller(), {})
+        locks = self._held.get(self.caller(), {})
         key = term_key(lock)
         held = locks.pop(key, set())
         freed = held if nodes is None else held.intersection(nodes)
@@ -86,14 +85,14 @@ class UserLocks:
                     request.abandon()
             await wait_for(list(requests.values()), None)
 
-    async def _try(self, lock: LockId, nodes: list[Atom] | None) -> bool:
+    async def _try(self, lock: LockId, nodes: list[Atom] | None, *, is_patient: bool) -> bool:
         """Set the lock on all nodes or on none. As in OTP, a node that is down doesn't count."""
         locks = self._own_locks()
         key = term_key(lock)
         asked: set[Atom] = set()
         try:
             if nodes is None:
-                is_set = await self._ask_cluster(lock, asked)
+                is_set = await self._ask_cluster(lock, asked, is_patient=is_patient)
             else:
                 is_set = await self._ask_all(lock, lambda: set(nodes), asked)
             self._own_locks()  # The process may have ended meanwhile.
@@ -104,15 +103,22 @@ class UserLocks:
         await self.wait(undone)
         return is_set
 
-    async def _ask_cluster(self, lock: LockId, asked: set[Atom]) -> bool:
-        """A client that loses its last neighbour may miss members. So it finds another one, and asks all again."""
-        isolation = self._joining.isolation
+    async def _ask_cluster(self, lock: LockId, asked: set[Atom], *, is_patient: bool) -> bool:
+        """A client that loses its last neighbour may miss members. So it finds another one, and asks all again.
+
+        Args:
+            is_patient: Wait while the node has no cluster. Otherwise that fails the attempt.
+        """
+        isolation, attachment = self._joining.isolation, self._joining.attachment
         while True:
             await isolation.ended()
+            if not is_patient and attachment.is_seeking:
+                return False
+            await attachment.wait_to_ask()
             losses = isolation.count
             if not await self._ask_all(lock, self._all_nodes, asked):
                 return False
-            if isolation.count == losses:
+            if isolation.count == losses and attachment.can_ask:
                 return True
 
     async def _ask_all(self, lock: LockId, required: Callable[[], set[Atom]], asked: set[Atom]) -> bool:
@@ -145,14 +151,11 @@ class UserLocks:
     def _all_nodes(self) -> set[Atom]:
         """Two members may have no common peer, so OTP's ``nodes()`` would not be enough."""
         table = self._membership.table
-        peers = [
-            node
-            for node, channel in self._context.channels.items()
-            if (channel.is_published or channel.is_python) and not (channel.is_client or channel.is_c_node)
-        ]
+        peers = [node for node, channel in self._context.channels.items() if keeps_locks(channel)]
         return {node for node in (self._context.name, *table.members(), *peers) if not _has_died(table[node])}
 
-    def _caller(self) -> Pid:
+    def caller(self) -> Pid:
+        """The current process. Raises NotInProcess."""
         caller = caller_in(self._context.runtime)
         if caller is None:
             text = f"a lock belongs to a process of {self._context.name}: use it inside `async with node.process()`"
@@ -161,7 +164,7 @@ class UserLocks:
 
     def _own_locks(self) -> dict[Hashable, set[Atom]]:
         """Raises NoProc in a task that has outlived its process."""
-        pid = self._caller()
+        pid = self.caller()
         if self._context.runtime.find(pid) is None:
             raise NoProc(NOPROC, f"{pid} has ended, so it can't hold a lock")
         if pid not in self._held:
@@ -171,23 +174,6 @@ class UserLocks:
 
     def _forget(self, pid: Pid) -> None:
         del self._held[pid]
-
-
-class Transaction(Struct, frozen=True):
-    """The block of ``trans``. It isn't a generator, because a program may enter the same object again."""
-
-    locks: UserLocks
-    lock: LockId
-    nodes: list[Atom] | None
-    acquire: Callable[[], Awaitable[bool]]
-
-    async def __aenter__(self) -> None:
-        await self.acquire()
-
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        requests = self.locks.release(self.lock, self.nodes)
-        if kind is None or issubclass(kind, Exception):  # A cancelled task must not wait for a silent node.
-            await self.locks.wait(requests)
 
 
 def check_lock(lock: object) -> None:

@@ -74,7 +74,7 @@ class Users:
             node.registry.register(service_of(node.name))
             node.groups.join(ALL)
             node.reminders.subscribe()
-            node.election.lead(FIRST_COME)
+            node.election.lead(FIRST_COME, quorum=None)
         if _is_among_first(node, CANDIDATES):
             node.election.lead(VOTED, quorum=self._cluster.scenario.nodes // 2 + 1)
         while True:

@@ -33,7 +33,7 @@ async def echo(stream: Stream) -> None:
 
 
 async def lead(node: Node) -> None:
-    node.election.lead(BOSS)
+    node.election.lead(BOSS, quorum=None)
     await asyncio.Event().wait()
 
 

@@ -62,12 +62,12 @@ def _leads(node: Node, leaders: dict[str, Atom]) -> bool:
 async def test_a_candidate_leads_by_priority_until_it_resigns_or_dies(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     election = bob.election
-    election.lead(REPORT)
+    election.lead(REPORT, quorum=None)
     _, name, (kind, first) = await receive(timeout=LIMIT)
     assert (name, kind) == (REPORT, ELECTED)
     assert election.is_leader(REPORT) and election.fence(REPORT) == first and election.leader(REPORT) == self_pid()
     with pytest.raises(NameTaken):
-        election.lead(b"nightly report")
+        election.lead(b"nightly report", quorum=None)
     await until(lambda: alice.election.leader(REPORT) == self_pid())
     assert not alice.election.is_leader(REPORT) and alice.election.fence(REPORT) is None
 
@@ -117,7 +117,7 @@ def _candidate(node: Node, name: Any, **options: Any) -> Process:
     """A process of ``node`` that wants to lead."""
 
     async def stand() -> None:
-        node.election.lead(name, **options)
+        node.election.lead(name, **{"quorum": None, **options})
         while True:
             await receive()
 
@@ -138,7 +138,7 @@ async def test_wrong_arguments_are_refused(cluster: Cluster) -> None:
         (("x" * 10_000,), {}),
     ):
         with pytest.raises(ValueError):
-            election.lead(*arguments, **options)  # type: ignore[arg-type]
+            election.lead(*arguments, **{"quorum": None, **options})  # type: ignore[arg-type]
     assert election.leader(REPORT) is None and election.fence(REPORT) is None
 
 

@@ -19,7 +19,7 @@ async def path(cluster, monkeypatch):
     monkeypatch.setattr(service, "SETTLE_S", 0.01)
     monkeypatch.setattr(tokens, "RETRY_S", 0.05)
     alice = await cluster.node("alice")
-    alice.election.lead("feed")
+    alice.election.lead("feed", quorum=None)
     await receive(timeout=30)
     await alice.stop()
     yield cluster.directory / "alice" / tokens.FILE
@@ -36,7 +36,7 @@ async def test_a_damaged_file_keeps_its_node_from_leading_until_it_is_deleted(cl
     async def refuse():
         alice = await cluster.node("alice")
         caplog.clear()
-        alice.election.lead("feed")
+        alice.election.lead("feed", quorum=None)
         await until(lambda: "its tokens are lost" in caplog.text, 30)
         assert not alice.election.is_leader("feed")
         return alice

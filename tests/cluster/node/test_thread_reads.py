@@ -174,7 +174,7 @@ async def test_each_read_survives_changes(caplog):
         changes = Changes(node, await cluster.add("guest", join=False))
         node.entities.register(Echo)
         peer.entities.register("elsewhere", Echo)
-        node.election.lead("all")
+        node.election.lead("all", quorum=None)
         await changes.make()
         for method, read in READS.items():
             try:

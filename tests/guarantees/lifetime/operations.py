@@ -332,7 +332,7 @@ SHARED = [
     Operation("ReplicatedMap.flush", put_and_flush, MapClosed, situations=STARTED),
     voting("Election.lock", lambda b: lock(b.node), LockLost),
     voting("Election.lock, held", lambda b: lock(b.node, idle), situations=("during_stop",)),
-    of_process("Election.lead", lambda b: b.node.election.lead("lock"), undo=resign),
+    of_process("Election.lead", lambda b: b.node.election.lead("lock", quorum=None), undo=resign),
     writing("Reminders.remind_after", remind, ConfigError),
     writing("Reminders.cancel", lambda b: b.node.reminders.cancel("key"), ConfigError),
     writing("Reminders.every", lambda b: b.node.reminders.every(b.new_key(), idle, seconds=9999), ConfigError),

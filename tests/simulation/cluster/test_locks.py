@@ -148,7 +148,7 @@ async def test_mistakes_are_reported(world):
             with pytest.raises(NameTaken, match="wait for itself"):
                 await turn(host)
             with pytest.raises(NameTaken):
-                host.node.election.lead("job")
+                host.node.election.lead("job", quorum=None)
 
     await host.run(mistakes)
     assert sum("two nodes can hold it" in line.text for line in world.log) == 1
@@ -278,7 +278,7 @@ async def random_faults(world):
     async def work(host, seconds):
         while True:
             with suppress(LockLost):
-                async with host.node.election.lock("job") as fence:
+                async with host.node.election.lock("job", 3) as fence:
                     entries.append((fence, set(inside)))
                     inside.add((host, fence))
                     try:

@@ -198,8 +198,9 @@ async def test_a_node_that_starts_finds_the_singleton_and_does_not_replace_it(wo
 
 
 @story
-async def test_a_node_whose_contacts_are_down_registers_alone(world):
-    assert await take(await world.start("web", contact_nodes=[world.host("seed").name]))
+async def test_a_node_whose_contacts_are_down_registers_nothing(world):
+    with pytest.raises(CallTimeout, match="has not joined the cluster of seed@"):
+        await take(await world.start("web", contact_nodes=[world.host("seed").name]))
 
 
 @pytest.mark.slow

@@ -123,14 +123,14 @@ async def test_a_client_that_has_lost_its_neighbours_respects_the_lock_of_a_memb
 
 
 @story
-async def test_a_client_without_a_cluster_waits_for_it_only_once(world):
+async def test_a_client_without_a_cluster_gets_no_lock_and_waits_for_it_only_once(world):
     contact = await world.start("contact")
     client = await world.client(contact_nodes=[contact.name])
     await contact.stop()
     async with asyncio.timeout(11):
-        assert await is_free(client)
+        assert not await is_free(client)
     async with asyncio.timeout(1):
-        assert await is_free(client)
+        assert not await is_free(client)
 
 
 @story

@@ -99,13 +99,13 @@ async def test_a_past_member_is_forgotten_and_a_sleeper_does_not_bring_it_back(w
 
 async def serve_and_lead(node):
     await serve(node)
-    node.election.lead("billing", priority=5)
+    node.election.lead("billing", priority=5, quorum=None)
     await asyncio.Event().wait()
 
 
 async def lead_and_listen(node, events):
     node.registry.subscribe("shop")
-    node.election.lead("billing")
+    node.election.lead("billing", quorum=None)
     while True:
         events.append(await receive())
 

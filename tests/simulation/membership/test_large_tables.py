@@ -24,7 +24,7 @@ def small_slices(monkeypatch):
 async def take_part(node, name):
     node.registry.register(name)
     node.groups.join(name)
-    node.election.lead(name)
+    node.election.lead(name, quorum=None)
     await node.global_.register_name(name, self_pid())
     while True:
         await receive()

@@ -142,7 +142,7 @@ async def test_a_new_node_never_shows_what_a_dead_node_has_left(world):
     def offer(node):
         node.registry.register("db")
         node.groups.join("workers")
-        node.election.lead("feed")
+        node.election.lead("feed", quorum=None)
 
     def shown(host):
         return [host.node.registry.lookup("db"), host.node.groups.members("workers"), host.node.election.leader("feed")]

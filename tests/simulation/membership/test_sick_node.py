@@ -139,7 +139,7 @@ async def test_a_ping_of_a_congested_peer_holds_up_no_later_one(world):
 @story
 async def test_a_leader_that_returns_has_the_greatest_token_at_once(world):
     async def lead(node):
-        node.election.lead("feed")
+        node.election.lead("feed", quorum=None)
         await asyncio.Event().wait()
 
     first, second, _ = await world.cluster(3, lambda node: spawn(lead, node))

@@ -137,7 +137,7 @@ async def toggle_worker(node):
     async def work():
         node.registry.register("worker")
         node.groups.join("worker")
-        node.election.lead("worker")
+        node.election.lead("worker", quorum=None)
         await asyncio.Event().wait()
 
     if service := node.registry.lookup_local("worker"):

@@ -15,7 +15,7 @@ class Follower:
         self.weights = {}  # for each node, the weight in each item of the registry's watch; None if it was missing
         node.registry.register("web", self_pid(), {"weight": 0})
         node.groups.join("web")
-        node.election.lead("web")
+        node.election.lead("web", quorum=None)
         spawn(self.follow_services)
         spawn(self.follow, "key", self.settings.watch("step"), lambda step: step)
         spawn(self.follow, "changes", self.settings.watch_all(), lambda change: change.value)

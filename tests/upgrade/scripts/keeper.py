@@ -103,7 +103,7 @@ class Keeper:
         return sorted(self.node.members())
 
     async def lead(self, name):
-        self.node.election.lead(name)
+        self.node.election.lead(name, quorum=None)
         _, _, (_, fence) = await receive(timeout=PATIENCE)
         return fence
 

@@ -247,7 +247,7 @@ class Shop:
         node.monitor_nodes()
         node.election.lead(BY_VOTES, quorum=2)
         for name in self.names:  # each node leads one, so each version leads and follows
-            node.election.lead(self._election_of(name), priority=int(name == node.name))
+            node.election.lead(self._election_of(name), priority=int(name == node.name), quorum=None)
         send(parent, "listening")
         while True:
             try:

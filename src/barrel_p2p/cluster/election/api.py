@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import functools
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from typing import Any
+from typing import Any, TypeVar, cast
 
 from barrel_p2p.cluster.election.candidates import MAX_NAME, is_name
 from barrel_p2p.cluster.election.locks import Locks
@@ -17,6 +19,28 @@ from barrel_p2p.process.watch import Watch
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Pid
 
+_Method = TypeVar("_Method", bound=Callable[..., Any])
+
+
+def _needs_quorum(alternative: str = "") -> Callable[[_Method], _Method]:
+    """Explain a missing ``quorum``. A default would hide from type checkers that the argument is required."""
+
+    def decorate(method: _Method) -> _Method:
+        positional = method.__code__.co_varnames[: method.__code__.co_argcount]
+
+        @functools.wraps(method)
+        def checked(*args: Any, **kwargs: Any) -> Any:
+            if "quorum" not in (*positional[: len(args)], *kwargs):
+                raise TypeError(
+                    f"election.{method.__name__} needs quorum, because a node can't know the size of its cluster. Pass "
+                    f"more than half of your Python nodes, such as quorum=2 for three, and two never win{alternative}"
+                )
+            return method(*args, **kwargs)
+
+        return cast(_Method, checked)
+
+    return decorate
+
 
 @loop_only("_runtime", but="leader is_leader fence")
 class Election:
@@ -24,7 +48,7 @@ class Election:
 
     ::
 
-        node.election.lead("nightly report")
+        node.election.lead("nightly report", quorum=2)   # in a cluster of three nodes
         match await receive():
             case ("barrel_p2p_leader", "nightly report", ("elected", fence)):
                 ...
@@ -38,7 +62,8 @@ class Election:
         self._service = service
         self._locks = locks
 
-    def lock(self, name: Any, quorum: int = 3, timeout: float | None = None) -> AbstractAsyncContextManager[int]:
+    @_needs_quorum()
+    def lock(self, name: Any, quorum: int, timeout: float | None = None) -> AbstractAsyncContextManager[int]:
         """Run a block in one task of the cluster at a time, like ``global:trans``.
 
         ::
@@ -51,24 +76,25 @@ class Election:
 
         Args:
             name: As for ``lead``.
-            quorum: As for ``lead``: more than half of the Python nodes. The default suits four or five nodes.
+            quorum: As for ``lead``: more than half of the Python nodes.
             timeout: Seconds to wait for the lock, or None to wait for ever. It doesn't limit the block.
 
         Raises:
             LockLost: The node has lost its quorum or has stopped. A running block is cancelled first.
             CallTimeout: The block has not run. The text says whether a holder or the quorum was the obstacle.
             NameTaken: This task has the lock already, or this node has called ``lead`` for the name.
+            NotConnected: This node is a client that has joined no cluster, and has no ``contact_nodes``.
+            TypeError: ``quorum`` is missing.
             ValueError: An argument is wrong.
         """
         _check_name(name)
         _check_quorum(quorum)
-        if not is_name(name):
-            raise ValueError(f"the name of a lock may take about {MAX_NAME} bytes, and {name!r:.100} is larger")
         if timeout is not None and not (isinstance(timeout, (int, float)) and timeout > 0):
             raise ValueError(f"timeout must be None or seconds above 0, because votes take time, not {timeout!r:.100}")
         return self._locks.hold(name, quorum, timeout)
 
-    def lead(self, name: Any, priority: int = 0, *, quorum: int | None = None) -> None:
+    @_needs_quorum(". quorum=None lets each side of a partition have a leader, as in the Erlang library")
+    def lead(self, name: Any, priority: int = 0, *, quorum: int | None) -> None:
         """Let the current process lead as soon as it is its turn, until it resigns or ends.
 
         ::
@@ -84,10 +110,13 @@ class Election:
             priority: The candidate with the highest priority leads.
             quorum: The number of Python nodes whose votes a leader needs. Clients don't vote. All candidates
                 of the name need the same number, more than half of the nodes. Then two processes never lead at the same
-                time. The first one with enough votes leads, so there is no priority.
+                time. The first one with enough votes leads, so there is no priority. None asks for one leader on
+                each side of a partition, as in the Erlang library, whose nodes can then take part.
 
         Raises:
             NameTaken: This node has a candidate for the name already.
+            NotConnected: This node is a client that has joined no cluster, and has no ``contact_nodes``.
+            TypeError: ``quorum`` is missing.
             ValueError: An argument is wrong.
         """
         _check_name(name)
@@ -137,6 +166,8 @@ class Election:
 def _check_name(name: Any) -> None:
     term_key(name)  # this and the next line raise for a wrong name
     rendezvous.partition(name)
+    if not is_name(name):
+        raise ValueError(f"the name of a lock or election may take about {MAX_NAME} bytes, and {name!r:.100} is larger")
 
 
 def _check_quorum(quorum: int) -> None:

@@ -19,7 +19,8 @@ from msgspec import Struct, field
 from barrel_p2p.cluster.election.quorum_check import QuorumCheck
 from barrel_p2p.cluster.election.service import ElectionService
 from barrel_p2p.distribution.context import NodeService, ServiceContext
-from barrel_p2p.errors import CallTimeout, LockLost, NameTaken
+from barrel_p2p.errors import CallTimeout, LockLost, NameTaken, NotConnected
+from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.current import caller_in
 from barrel_p2p.process.reasons import TIMEOUT
@@ -59,7 +60,10 @@ class _Queue(Struct):
 
 
 class Locks(NodeService):
-    def __init__(self, context: ServiceContext, election: ElectionService, membership: Membership) -> None:
+    def __init__(
+        self, context: ServiceContext, election: ElectionService, membership: Membership, joining: JoiningService
+    ) -> None:
+        self._joining = joining
         self._context = context
         self._election = election
         self._members = membership.table
@@ -94,6 +98,10 @@ class Locks(NodeService):
     @asynccontextmanager
     async def hold(self, name: Any, quorum: int, timeout: float | None) -> AsyncIterator[int]:
         """See ``Election.lock``."""
+        try:
+            self._joining.attachment.require_prospect()
+        except NotConnected as error:
+            await raise_next_turn(error)
         turn = _Turn(asyncio.current_task(), partial(self._expect_end, name))
         async with AsyncExitStack() as stack:
             try:
@@ -171,6 +179,8 @@ class Locks(NodeService):
         log.error(text, Shown(name), stack)
 
     def _obstacle(self, name: Any, quorum: int) -> str:
+        if not self._joining.attachment.is_attached and (reasons := self._joining.unready_reasons()):
+            return f"this node is in no cluster yet: {reasons[0]}"
         voters = len(self._members.python_members())
         if voters < quorum:
             return f"its quorum is {quorum}, but the number of living Python members is {voters}"

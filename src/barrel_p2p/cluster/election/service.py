@@ -20,6 +20,7 @@ from barrel_p2p.distribution.peer_driver import PeerDriver
 from barrel_p2p.errors import NameTaken
 from barrel_p2p.membership.erlang.entries import ErlangEntries
 from barrel_p2p.membership.erlang.runs import ErlangRuns
+from barrel_p2p.membership.joining.attachment import Attachment
 from barrel_p2p.membership.peer import OnLease
 from barrel_p2p.membership.reaper import Reaper
 from barrel_p2p.membership.service import Membership
@@ -57,13 +58,20 @@ class _Candidate(Struct):
     # The rest is for candidates without a quorum.
     fence: int | None = None  # the token that the process was told, while it leads
     unsaved: int | None = None  # a token that waits for the disk
-    is_withdrawn: bool = False  # until the disk works again, so that another candidate can lead
+    is_withdrawn: bool = False  # while the node has no cluster, or its disk fails so that another candidate should lead
 
 
 class ElectionService(NodeService):
     def __init__(
-        self, context: ServiceContext, overlay: Overlay, replication: Replication, membership: Membership
+        self,
+        context: ServiceContext,
+        overlay: Overlay,
+        replication: Replication,
+        membership: Membership,
+        attachment: Attachment,
     ) -> None:
+        self.attachment = attachment
+        attachment.on_change.append(self._attachment_changed)
         self._name = context.name
         self.tokens = TokenFile(context, self._reserved, self._disk_failed)
         self._settling = Timers(context)
@@ -91,11 +99,13 @@ class ElectionService(NodeService):
 
     def start_candidacy(self, name: Any, process: Process, priority: int, quorum: int | None) -> None:
         key = self._unused_key(name)
-        if quorum is None:
+        self.attachment.require_prospect()
+        is_withdrawn = quorum is None and not self.attachment.is_attached
+        if quorum is None and not is_withdrawn:
             self._stand(name, process.pid, priority)
         ref = self._runtime.reference()
         monitor = self._runtime.monitor(self._runtime.pid, lambda _: self._end(key, ref), process.pid, ref)
-        self._ours[key] = _Candidate(name, process, monitor, priority, quorum)
+        self._ours[key] = _Candidate(name, process, monitor, priority, quorum, is_withdrawn=is_withdrawn)
         if quorum is not None:
             self._quorums.check_later(name, quorum)
             self._votes.tell(votes.CandidacyStarted(name, process.pid, quorum))
@@ -210,15 +220,34 @@ class ElectionService(NodeService):
         self._replica.write(candidates.FloorKnown(floor))
         for candidate in list(self._ours.values()):
             self._elect(candidate)
-        for candidate in [candidate for candidate in self._ours.values() if candidate.is_withdrawn]:
-            self._stand(candidate.name, candidate.process.pid, candidate.priority)
-            candidate.is_withdrawn = False
+        self._stand_again()
 
     def _disk_failed(self) -> None:
         for candidate in [candidate for candidate in self._ours.values() if candidate.unsaved is not None]:
-            self._revoke(candidate)
-            candidate.is_withdrawn = True
-            self._replica.write(candidates.Resign(candidate.name))
+            self._withdraw(candidate)
+
+    def _attachment_changed(self) -> None:
+        if self.attachment.is_attached:
+            self._stand_again()
+            return
+        for candidate in [candidate for candidate in self._ours.values() if candidate.quorum is None]:
+            self._withdraw(candidate)
+
+    def _withdraw(self, candidate: _Candidate) -> None:
+        self._revoke(candidate)
+        candidate.is_withdrawn = True
+        self._replica.write(candidates.Resign(candidate.name))
+
+    def _stand_again(self) -> None:
+        if not self.attachment.is_attached:
+            return
+        for candidate in [candidate for candidate in self._ours.values() if candidate.is_withdrawn]:
+            try:
+                self._stand(candidate.name, candidate.process.pid, candidate.priority)
+            except ValueError as error:  # The table is full, and ``lead`` has returned long ago.
+                log.error("%s: %s", self._name, error)
+            else:
+                candidate.is_withdrawn = False
 
     def _tell(self, name: Any, what: Any) -> None:
         candidate = self._ours.get(term_key(name))
@@ -293,6 +322,8 @@ class VotesDriver(PeerDriver):
         return self.machine.recent_leader(name, self._context.now())
 
     def _voters(self, name: Any) -> list[Atom]:
+        if not self._election.attachment.is_attached:  # With a quorum of 1, the node would elect itself.
+            return []
         nodes = self._membership.table.python_members()
         return rendezvous.owners(nodes, rendezvous.partition(name), len(nodes))
 

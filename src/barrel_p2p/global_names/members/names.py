@@ -151,6 +151,7 @@ class MemberNames(PeerListener):
             *self._driver.machine.obstacles(self._context.now()),
             *(f"{node} does not answer, it may be stopped or blocked" for node in silent),
             *self._joining.unready_reasons(),
+            *self._joining.attachment.obstacles(),
         ]
 
     async def find(self, name: Any) -> Pid | None:
@@ -219,6 +220,7 @@ class MemberNames(PeerListener):
         change = partial(ChangeAsked, name=holder.name, pid=holder.pid, method=holder.method, replace=replace)
         if not replace:  # An exiting holder keeps the name, so that no standby overlaps with its cleanup.
             await self._context.runtime.wait_if_exiting(self.whereis(holder.name))
+        await self._joining.attachment.wait_to_ask()
         if self._driver.mesh:
             return await self._driver.operate(change)
         await self._joining.settled()  # a member that this node is about to meet may have the name

@@ -13,6 +13,7 @@ from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.membership.joining import events
+from barrel_p2p.membership.joining.attachment import Attachment
 from barrel_p2p.membership.joining.file import MembersFile, Remembered
 from barrel_p2p.membership.joining.isolation import ClientIsolation
 from barrel_p2p.membership.joining.machine import GRACE, Joining, is_seed
@@ -54,12 +55,13 @@ class JoiningService(Driver, PeerListener, NodeService):
         self._membership = membership
         self.redials = Redials(kernel, overlay, membership)
         self.isolation = ClientIsolation(kernel, overlay, SETTLE_S)
+        self.attachment = Attachment(kernel, overlay, membership, lambda: self.ready)
         self._file = MembersFile(kernel.disk)
         self._remembered = self._file.load() if is_seed(kernel.name, contacts) else Remembered()
         self._to_save: tuple[events.FormerMember, ...] | None = None
         self._saving: asyncio.Task[None] | None = None
         self._progress = asyncio.Event()
-        self.on_ready: list[Callable[[], None]] = [self._progress.set]
+        self.on_ready: list[Callable[[], None]] = [self._progress.set, self.attachment.review]
         self._settles_at = kernel.now() + SETTLE_S
 
     def start(self) -> None:
@@ -75,10 +77,12 @@ class JoiningService(Driver, PeerListener, NodeService):
             self._membership.watch(self._peer_changed)
             self._overlay.watch_departures(self._departed)
         self.redials.start()
+        self.attachment.start()
 
     async def stop(self) -> None:  # type: ignore[override]
         super().stop()
         self.redials.stop()
+        self.attachment.stop()
         if (former := self._machine.unsaved) is not None:
             self._save(former)
         if self._saving is not None:
