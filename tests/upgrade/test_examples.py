@@ -129,7 +129,7 @@ def orders(stage: Stage) -> None:
     for name in "one", "two", "three":
         words = "start", f"{name}@127.0.0.1", "--app", "orders:Order,Balance", "--contact-nodes", "one@127.0.0.1"
         line_with(stage.start(*BARREL, *words), " is up")
-    paid, gone, spent = map(int, re.findall(r"\d+", stage.run("shop.py")))
+    paid, gone, spent = map(int, re.findall(r"\d+", stage.run("shop.py").splitlines()[-1]))
     assert paid == gone == spent / 10 > 0
 
 
@@ -231,6 +231,34 @@ def django(stage: Stage) -> None:
     assert json.loads(get(Request(f"http://127.0.0.1:{port}/ann/jam", method="POST")))["items"] == ["tea", "jam"]
 
 
+def channels(stage: Stage) -> None:
+    stage.run(*BARREL, "cookie", "cookie")
+    (stage.directory / "chat.html").write_text("the page")
+    port = reserve_port()
+    stage.start("-m", "uvicorn", "chat:application", "--port", str(port))
+    block_until(lambda: get(f"http://127.0.0.1:{port}/tea") == "the page", 90)
+
+
+def upstreams(stage: Stage) -> None:
+    stage.environ["BARREL_CONTACT_NODES"] = "one@127.0.0.1"
+    stage.node("one@127.0.0.1", "upstreams:worker")
+    agent = stage.start(*BARREL, "start", "agent@127.0.0.1", "--app", "upstreams:agent")
+    line_with(agent, "one@127.0.0.1=1")
+    stage.run("upstreams.py", "one@127.0.0.1", "5")
+    line_with(agent, "one@127.0.0.1=5")
+
+
+def on_this_machine(stage: Stage) -> None:
+    """Start a program that is meant for another address, and runs for ever."""
+    for secret in "cookie", "cluster-secret":
+        stage.run(*BARREL, "cookie", secret)
+    (source,) = stage.program.files.values()
+    source = re.sub(r"10\.0\.0\.\d|4433|15432", lambda old: "127.0.0.1" if "." in old[0] else "0", source)
+    line_with(
+        stage.start("-c", source.replace("await asyncio.Event()", "print('runs'); await asyncio.Event()")), "runs"
+    )
+
+
 def dashboard(stage: Stage) -> None:
     port = reserve_port()  # the page's port may be taken
     source = stage.program.files["main.py"]
@@ -263,6 +291,7 @@ def phoenix(stage: Stage) -> None:
 #: By place, or by page and file. All other programs run alone.
 STORIES: dict[str, Callable[[Stage], None]] = {
     "examples/agents": agents,
+    "examples/channels": channels,
     "examples/chat": chat,
     "examples/demo": demo,
     "examples/deploy": deploy,
@@ -273,13 +302,18 @@ STORIES: dict[str, Callable[[Stage], None]] = {
     "examples/phoenix": phoenix,
     "examples/pool": pool,
     "examples/relay": relay,
+    "examples/upstreams": upstreams,
     "examples/web": web,
+    "docs/how-to/ports.md db.py": on_this_machine,
+    "docs/how-to/ports.md web.py": on_this_machine,
     "docs/tutorials/first-cluster.md": first_cluster,
     "docs/how-to/dashboard.md main.py": dashboard,
     "docs/how-to/erlang-cluster.md join.py": beside_erlang,
     "docs/how-to/erlang-cluster.md member.py": beside_erlang,
     "docs/reference/programs.md bob.py": counter,
 }
+NEEDS_A_MODEL = "examples/embeddings"
+SHOW_A_CRASH = re.compile(r'raise (RuntimeError\("a bug"\)|ConnectionRefusedError)')
 
 
 def key(program: Program) -> str:
@@ -292,7 +326,7 @@ def distinct() -> Iterator[Any]:
     if os.environ.get("TEST_EXAMPLES") == "all":
         seen.clear()
     for program in programs(built(COMMITS[-1]).tree):
-        if program.code() not in seen:
+        if program.code() not in seen and program.place != NEEDS_A_MODEL:
             seen.add(program.code())
             yield pytest.param(program, id=program.place)
 
@@ -312,7 +346,10 @@ def test_program(program: Program, tmp_path: Path, capfd: pytest.CaptureFixture[
     with Stage(upgraded(program), tmp_path) as stage:
         STORIES.get(key(program), alone)(stage)
     errors = capfd.readouterr().err
-    if "KeyboardInterrupt" not in errors:  # Python prints a traceback for the Ctrl-C of a tutorial
+    shows_a_crash = any(map(SHOW_A_CRASH.search, program.files.values()))
+    if (
+        "KeyboardInterrupt" not in errors and not shows_a_crash
+    ):  # Python prints a traceback for the Ctrl-C of a tutorial
         assert "Traceback" not in errors and "never retrieved" not in errors, errors
 
 
