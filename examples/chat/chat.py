@@ -33,7 +33,7 @@ app.get("/")(lambda: responses.FileResponse(Path(__file__).with_name("chat.html"
 
 async def show_lines(socket: WebSocket, room: str):
     async with node.pubsub.listen(room, max_mailbox=1000, when_full="exit") as updates:
-        await socket.send_json({"lines": await Room.ref(room, node, timeout=30).history()})
+        await socket.send_json({"lines": await Room.ref(room, node).history()})
         async for lines in updates:
             await socket.send_json({"lines": lines})
 
@@ -55,6 +55,6 @@ async def chat(socket: WebSocket, room: str, user: str):
         lines = tasks.create_task(show_lines(socket, room))
         online = tasks.create_task(show_online(socket, room, user))
         async for line in socket.iter_json():
-            await Room.ref(room, node, timeout=30).say(line["id"], user, line["text"])
+            await Room.ref(room, node).say(line["id"], user, line["text"])
         lines.cancel()
         online.cancel()

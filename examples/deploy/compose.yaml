@@ -9,7 +9,6 @@ services:
       replicas: 3
     environment:
       BARREL_CONTACT_NODES: dns:shop@shop
-      BARREL_AUTO_INIT: "false"
       BARREL_ADMIN_NODES: ops@127.0.0.1
       BARREL_CLUSTER_SECRET_FILE: /run/secrets/cluster-secret
     secrets: [cluster-secret]

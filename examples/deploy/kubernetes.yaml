@@ -49,7 +49,6 @@ spec:
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - {name: BARREL_NAME, value: shop@$(POD_IP)}
             - {name: BARREL_CONTACT_NODES, value: "dns:shop@shop"}
-            - {name: BARREL_AUTO_INIT, value: "false"}
             - {name: BARREL_ADMIN_NODES, value: ops@127.0.0.1}
             - {name: BARREL_CLUSTER_SECRET_FILE, value: /run/secrets/shop/cluster-secret}
           ports:

@@ -55,7 +55,6 @@ spec:
             # The host must be the full name in the pod's service record. Your cluster may have another domain.
             - {name: BARREL_NAME, value: shop@$(POD_NAME).shop.$(POD_NAMESPACE).svc.cluster.local}
             - {name: BARREL_CONTACT_NODES, value: "srv:shop@_barrel-p2p._udp.shop"}
-            - {name: BARREL_AUTO_INIT, value: "false"}
             - {name: BARREL_ADMIN_NODES, value: ops@127.0.0.1}
             - {name: BARREL_CLUSTER_SECRET_FILE, value: /run/secrets/shop/cluster-secret}
           ports:

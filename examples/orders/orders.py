@@ -59,4 +59,4 @@ class Order(Entity):
 
 
 def step(name: str, balance: str) -> Balance:
-    return Balance.ref(balance, timeout=30, request_id=idempotency_key(name))
+    return Balance.ref(balance, request_id=idempotency_key(name))

@@ -34,6 +34,7 @@ BREAKS = (
             "simulation/entities/test_entity_reminders.py::test_attributes_of_the_class_are_options_unless_they_are_its_own",
         ),
     ),
+    Break("a handle from `ref`", api=("barrel_p2p.Entity.ref(timeout): parameter default was changed",)),
     Break(
         "a server with a `terminate`",
         tests=(
@@ -130,6 +131,13 @@ BREAKS = (
     Break("a client whose writes to a map"),
     # Entities
     Break("a backup onto"),
+    Break("a new cluster beyond loopback"),
+    Break("a saved state that lacks one field"),
+    Break("a `Counter`"),
+    Break("an atomic method that calls"),
+    Break("`ref` with a key"),
+    Break("`save` in a class"),
+    Break("`save` while only clients"),
     # Names that were deprecated
     Break("`node.overlay.lives`", api=("barrel_p2p.Node.overlay is gone",)),
     Break("`node.entities.leave()`"),

@@ -56,7 +56,6 @@ FILES = (
     "simulation/entities/test_call_meaning.py",
     "simulation/entities/test_drain.py",
     "simulation/entities/test_entity_examples.py",
-    "simulation/entities/test_entity_reminders.py",
     "simulation/entities/test_methods.py",
     "simulation/entities/test_moving_entities.py",
     "simulation/entities/test_stop_reply.py",
