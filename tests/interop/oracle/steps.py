@@ -117,6 +117,8 @@ class Server(b.GenServer):
         return await obey(message)
 
     async def terminate(self, reason):
+        if not b.is_alive(self_pid()):  # ALLOWED: OTP doesn't call it after an exit signal that isn't trapped
+            return
         if self.is_tidy:
             await sleep(CLEANUP_MS)
         log("life", ("terminate", reason))

@@ -5,6 +5,7 @@ import copy
 import dataclasses
 import json
 import pickle
+import tracemalloc
 from random import Random
 
 import pytest
@@ -250,6 +251,23 @@ async def test_a_read_is_shared_unless_it_has_an_object_of_the_program(world):
 
     (host,) = await world.cluster(1)
     await host.run(program)
+
+
+@story
+async def test_reading_all_values_takes_hardly_any_memory(world):
+    def program():
+        m = settings(host)
+        m.update({key: {f"k{n}": [n] for n in range(100)} for key in range(50)})
+        unread, _ = tracemalloc.get_traced_memory()
+        assert all(m.values())
+        return tracemalloc.get_traced_memory()[0] / unread
+
+    (host,) = await world.cluster(1)
+    tracemalloc.start()
+    try:
+        assert await host.run(program) < 1.1
+    finally:
+        tracemalloc.stop()
 
 
 @story
