@@ -6,6 +6,7 @@
 import pytest
 
 from barrel_p2p.maps.hand_over import HandOver
+from barrel_p2p.overlay.backlog import Backlog
 from barrel_p2p.testing.world import World
 from harness.deployments.episodes import DEPLOYMENTS, FAULTS, short_job
 from harness.deployments.history import faults_of
@@ -34,4 +35,5 @@ def test_the_checker_notices_a_stop_that_hands_nothing_over(monkeypatch):
 
     assert not faults()
     monkeypatch.setattr(HandOver, "run", do_nothing)
+    monkeypatch.setattr(Backlog, "drain", do_nothing)  # Otherwise the job joins, for the sake of its broadcasts.
     assert faults().keys() >= {"lost write", "lost increment"}

@@ -214,7 +214,7 @@ async def test_scripts_that_join_and_stop_together_lose_no_write(world):
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["closed", "cut off"])
 @story
-async def test_synced_warns_if_the_only_source_is_out_of_reach(world, fault):
+async def test_synced_warns_if_the_only_source_is_cut_off_but_not_if_it_closes(world, fault):
     old, new = await world.cluster(2)
     await opened(old, LARGE)
     await asyncio.sleep(5)
@@ -226,7 +226,10 @@ async def test_synced_warns_if_the_only_source_is_out_of_reach(world, fault):
         await world.until(lambda: copy)
         await old.run(old.node.maps.close, "stock")
     await new.run(copy.synced)
-    assert len(copy) < len(LARGE) and "out of reach" in warnings_of(world, "map stock")[-1].text
+    if fault == "closed":  # It finishes the copy that it is sending.
+        assert copy == LARGE and not warnings_of(world, "map stock")
+    else:
+        assert len(copy) < len(LARGE) and "out of reach" in warnings_of(world, "map stock")[-1].text
 
 
 @story
