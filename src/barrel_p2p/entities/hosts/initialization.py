@@ -114,9 +114,10 @@ class Initialization(NodeService):
         if self._is_offered:
             self._registry.update(SERVICE, meta)
             return
-        self._is_offered = True
-        process = self._context.runtime.names["net_kernel"]  # it lives as long as the node
-        self._registry.register(SERVICE, process.pid, meta)
+        process = self._context.runtime.names.get("net_kernel")
+        if process is not None:  # It ends only in the stop of the node, whose timers may still fire.
+            self._is_offered = True
+            self._registry.register(SERVICE, process.pid, meta)
 
     def _warn_of_foreign_nodes(self, ids: dict[Atom, ClusterId]) -> None:
         text = (
