@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from barrel_p2p.disk.disk import Disk
 from barrel_p2p.disk.formats import Format
+from barrel_p2p.disk.pending import PendingWrite
 from barrel_p2p.disk.store import Step
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import ConfigError, StoreError
@@ -40,6 +41,7 @@ class Stores(NodeService):
         self._context = context
         self.embedded = embedded
         self._databases: dict[str, Store] = {}
+        self._marks: dict[str, PendingWrite] = {}  # by kind
 
     def named(self, named: str | Store | None) -> Store | None:
         """Return the store that the program has named, or None for the embedded store. Raises ConfigError."""
@@ -60,7 +62,26 @@ class Stores(NodeService):
         if not has_ephemeral_name(self._context.name):
             self.embedded.known.note(kind, [host for host in hosts if not has_ephemeral_name(host)])
 
+    async def write_mark(self, kind: str, mark: Mark) -> None:
+        """Wait for the first attempt only, because the host needs no disk for its work."""
+        context = self._context
+
+        async def write() -> None:
+            with closing(context.disk.worker()) as worker:
+                await worker.run(_write, context.disk, kind, mark)
+
+        def refused(error: Exception) -> None:
+            log.error("this node won't notice if it starts without the store of %r: %s", kind, error)
+
+        if (earlier := self._marks.get(kind)) is not None:
+            await earlier.close()
+        pending = self._marks[kind] = PendingWrite(context, context.runtime.loop, write, refused)
+        pending.ask()
+        await pending.flush()
+
     async def stop(self) -> None:
+        for pending in self._marks.values():
+            await pending.close()
         for database in self._databases.values():
             await database.close()
 
@@ -99,15 +120,6 @@ async def read_mark(disk: Disk, kind: str) -> Mark:
     except (StoreError, ConfigError) as error:
         log.error("this node can't check that %r has the same store as before: %s", kind, error)
         return Mark()
-
-
-async def write_mark(disk: Disk, kind: str, mark: Mark) -> None:
-    """A failure is only logged, because the host needs no disk for its work."""
-    try:
-        with closing(disk.worker()) as worker:
-            await worker.run(_write, disk, kind, mark)
-    except (StoreError, ConfigError) as error:
-        log.error("this node won't notice if it starts without the store of %r: %s", kind, error)
 
 
 def mark_name(kind: str) -> str:

@@ -17,7 +17,7 @@ from harness.waiting import until
 async def path(cluster, monkeypatch):
     """The file of a node that has led."""
     monkeypatch.setattr(service, "SETTLE_S", 0.01)
-    monkeypatch.setattr(tokens, "RETRY_S", 0.05)
+    monkeypatch.setattr("barrel_p2p.disk.pending.RETRY_S", 0.05)
     alice = await cluster.node("alice")
     alice.election.lead("feed", quorum=None)
     await receive(timeout=30)

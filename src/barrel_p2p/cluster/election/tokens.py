@@ -9,25 +9,22 @@ reserved a little ahead, so that most tokens need no write, and renewals never d
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
 from collections.abc import Callable
 from typing import Final
 
 from barrel_p2p.disk.formats import Format
+from barrel_p2p.disk.pending import PendingWrite
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.errors import ConfigError, StoreError
+from barrel_p2p.errors import StoreError
 from barrel_p2p.replication.hlc import pack, wall_ms
-from barrel_p2p.support.clock import Timers
-from barrel_p2p.support.tasks import start_task
 
 log = logging.getLogger("barrel_p2p.election")
 
 FILE: Final = "tokens.db"
 FORMAT: Final = Format("fence tokens", 1)
 RESERVE_MS: Final = 1000  # less than a restart takes until the next token, so that tokens stay close to the clock
-RETRY_S: Final = 1.0  # after a failure of the disk
 MAX_AHEAD_MS: Final = 1000 * 365 * 86_400_000  # more than any clock can be wrong
 _ROW: Final = b"greatest"
 
@@ -59,10 +56,8 @@ class TokenFile:
         self._context = context
         self._reserved = reserved
         self._failed = failed
-        self._timers = Timers(context)
-        self._writing: asyncio.Task[None] | None = None
+        self._pending = PendingWrite(context, context.runtime.loop, self._write, self._refused, self._attempted)
         self._wanted = -1
-        self._is_failing = False
         self._is_closed = False
         self.floor = 0
         self.limit = -1
@@ -70,45 +65,34 @@ class TokenFile:
     def reserve(self, token: int) -> None:
         """Raise ``limit`` to at least ``token``, as soon as the disk allows."""
         self._wanted = max(self._wanted, token)
-        self._write_next()
+        if self._wanted > self.limit and not self._is_closed:
+            self._pending.ask()
 
     async def close(self) -> None:
         self._is_closed = True
-        self._timers.close()
-        if self._writing is not None:
-            await self._writing
-
-    def _write_next(self) -> None:
-        if self._wanted > self.limit and self._writing is None and not self._is_closed and "retry" not in self._timers:
-            self._writing = start_task(self._write(), self._context.runtime.loop)
+        await self._pending.close()
 
     async def _write(self) -> None:
-        try:
-            with contextlib.closing(self._context.disk.worker()) as worker:
-                found, limit = await worker.run(self._raise_to, self._wanted)
-        except (ConfigError, OSError) as error:
-            self._writing = None
-            self._report(error)
+        if self._is_closed or self._wanted <= self.limit:  # Nobody will use a greater token.
             return
-        self._writing = None
+        with contextlib.closing(self._context.disk.worker()) as worker:
+            found, limit = await worker.run(self._raise_to, self._wanted)
         if self._is_closed:
             return
-        if self._is_failing:
+        if self._pending.error is not None:
             log.info("%s works again", FILE)
         if self.limit < 0:
             self.floor = found
-        self.limit, self._is_failing = limit, False
+        self.limit = limit
         self._reserved(self.floor, limit)
-        self._write_next()
 
-    def _report(self, error: Exception) -> None:
-        if self._is_closed:
-            return
-        if not self._is_failing:
+    def _refused(self, error: Exception) -> None:
+        if not self._is_closed:
             log.error("%s takes no part in new elections until it can use %s: %s", self._context.name, FILE, error)
-        self._is_failing = True
-        self._timers.start("retry", RETRY_S, self._write_next)
-        self._failed()
+
+    def _attempted(self) -> None:
+        if self._pending.error is not None and not self._is_closed:
+            self._failed()
 
     def _raise_to(self, token: int) -> tuple[int, int]:
         """Return the number that the file had, and the one that it has now. Closing the store flushes it."""

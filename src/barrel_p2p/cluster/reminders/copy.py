@@ -19,6 +19,7 @@ from typing import Any, Final
 from barrel_p2p.cluster.reminders.begun import BegunReminders
 from barrel_p2p.cluster.reminders.file import FILE, REMINDER_FORMAT, ReminderFile
 from barrel_p2p.cluster.reminders.kinds import check, token
+from barrel_p2p.disk.pending import PendingWrite
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import ConfigError, MessageTooLarge, StoreError
@@ -93,7 +94,7 @@ class Copy(NodeService):
         self._timers = Timers(context)
         self.begun = BegunReminders(self._timers)
         self._file: ReminderFile | None = None
-        self._refused = False  # the disk can't hold the file, which was logged
+        self._pending = PendingWrite(context, context.runtime.loop, self._complete_file, _report_refusal)
         self._unsaved: list[Entry] = []  # in memory only, until the next turn of the event loop
         self._unconfirmed = False  # this node has written since the copies were last found equal
         self._written_meanwhile = False  # and since the last comparison began
@@ -143,6 +144,7 @@ class Copy(NodeService):
         if self.is_replicated:
             self._replication.close(REMINDERS)  # it writes to the file
         try:
+            await self._pending.close()
             if self._flushing is not None:
                 await self._flushing
         finally:
@@ -310,9 +312,15 @@ class Copy(NodeService):
         """Keep the names of the nodes that have other copies, for the next start."""
         was_alone, self._members = not self._members, list(members)
         if self._file is not None:
-            self._file.note_members(members)
+            self._save_members(self._file)
             if was_alone and members:
                 self.flush_soon()
+
+    def _save_members(self, file: ReminderFile) -> None:
+        try:
+            file.note_members(self._members)
+        except StoreError:
+            self._pending.ask()
 
     def flush_soon(self) -> None:
         """Let the writes so far survive a power failure, without waiting for the disk."""
@@ -346,15 +354,23 @@ class Copy(NodeService):
             for _ in file.load():
                 pass
             self._file = file
-            self._file.note_members(self._members)
+            self._save_members(file)
             self._file.update([entry.key for entry in self._state.map.entries()])
         return self._file
 
     def _persist(self, keys: Iterable[Any]) -> None:
         """Write what other nodes did, and what fired here."""
+        if self._file is None and self._pending.error is not None:
+            return  # A new file gets all entries.
         try:
             self._open().update(keys)
-        except ConfigError as error:
-            if not self._refused:
-                self._refused = True
-                log.error("%s; reminders of other nodes are kept in memory only", error)
+        except ConfigError:
+            self._pending.ask()
+
+    async def _complete_file(self) -> None:
+        """Make the file and its note of the members. Refused rows are the business of the file."""
+        self._open().note_members(self._members)
+
+
+def _report_refusal(error: Exception) -> None:
+    log.error("%s; until the disk works again, a restart may lose reminders, or repeat those that have fired", error)

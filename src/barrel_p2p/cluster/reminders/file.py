@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 from collections.abc import Sequence
 from typing import Final
 
@@ -14,8 +13,6 @@ from barrel_p2p.errors import ConfigError, StoreError
 from barrel_p2p.maps.disk import MapFile
 from barrel_p2p.term.node_name import validate_node_name
 from barrel_p2p.term.types import Atom
-
-log = logging.getLogger("barrel_p2p.reminders")
 
 FILE: Final = "reminders.db"
 REMINDER_FORMAT: Final = Format("reminders", version=1)
@@ -31,10 +28,8 @@ class ReminderFile(MapFile):
         return None
 
     def note_members(self, members: Sequence[Atom]) -> None:
-        try:
-            self._write((), notes=[(MEMBERS_NOTE, msgspec.json.encode([str(member) for member in members]))])
-        except StoreError as error:
-            log.error("%s; after a restart, this node may repeat reminders that have fired", error)
+        """Raises StoreError."""
+        self._write((), notes=[(MEMBERS_NOTE, msgspec.json.encode([str(member) for member in members]))])
 
     async def sync(self) -> None:
         """Wait until the writes so far survive a power failure.

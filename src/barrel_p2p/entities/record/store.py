@@ -22,7 +22,7 @@ from barrel_p2p.storage.contract import Store, unavailable
 from barrel_p2p.storage.due import DueIndex
 from barrel_p2p.storage.embedded.due import ReplicaIndexes
 from barrel_p2p.storage.embedded.kind import KindStore
-from barrel_p2p.storage.service import Stores, refuse_marked, write_mark
+from barrel_p2p.storage.service import Stores, refuse_marked
 from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.term.types import Atom
 
@@ -62,6 +62,7 @@ class StateStore:
     ) -> None:
         self.context = context
         self.kind = kind
+        self._stores = stores
         self.trust_s = context.options.lease_ms / 2000
         store, serves_alone = stores.named(options.store), options.on_partition == "serve"
         self.embedded: KindStore | None = None
@@ -113,7 +114,7 @@ class StateStore:
             await self.context.sleep(RETRY_S)
         await self._agreed.wait()
         if not check.is_remembered:
-            await write_mark(self.context.disk, self.kind, check.mark)
+            await self._stores.write_mark(self.kind, check.mark)
         self._is_in_use = True
         self.context.runtime.may_be_ready.set()
 

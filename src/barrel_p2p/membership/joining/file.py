@@ -1,6 +1,6 @@
 """``members.db``, in which a seed keeps its former members. Its rows are JSON.
 
-The file only speeds up a restart. So a disk that refuses it costs a warning, and the node goes on.
+The file only speeds up a restart. So a disk that refuses it costs a warning, and the node goes on meanwhile.
 """
 
 from __future__ import annotations
@@ -39,7 +39,6 @@ class MembersFile:
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
-        self._refused = False  # the last write failed, which was logged
 
     def load(self) -> Remembered:
         """Raises ConfigError if a later release made the file, or if its version can't be read."""
@@ -62,15 +61,9 @@ class MembersFile:
         return Remembered(former, guessed)
 
     async def save(self, former: tuple[FormerMember, ...]) -> None:
-        """Replace the content. Only one call may run at a time."""
-        try:
-            with contextlib.closing(self._disk.worker()) as worker:
-                await worker.run(self.write, Remembered(former))
-            self._refused = False
-        except (ConfigError, OSError) as error:
-            if not self._refused:
-                log.warning("can't write %s, so this node may be alone after a restart: %s", FILE, error)
-            self._refused = True
+        """Replace the content. Only one call may run at a time. Raises ConfigError or OSError."""
+        with contextlib.closing(self._disk.worker()) as worker:
+            await worker.run(self.write, Remembered(former))
 
     def write(self, remembered: Remembered) -> None:
         """Replace the content, and wait for the disk. Raises ConfigError or OSError."""

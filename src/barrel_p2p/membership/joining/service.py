@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable, Sequence
 from typing import Final
 
+from barrel_p2p.disk.pending import PendingWrite
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService
@@ -14,7 +15,7 @@ from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.membership.joining import events
 from barrel_p2p.membership.joining.attachment import Attachment
-from barrel_p2p.membership.joining.file import MembersFile, Remembered
+from barrel_p2p.membership.joining.file import FILE, MembersFile, Remembered
 from barrel_p2p.membership.joining.isolation import ClientIsolation
 from barrel_p2p.membership.joining.machine import GRACE, Joining, is_seed
 from barrel_p2p.membership.joining.redials import Redials
@@ -25,7 +26,6 @@ from barrel_p2p.net.discovery.slots import READY
 from barrel_p2p.overlay.hyparview.events import Left, Notification, PeerUp
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.support.machine import Driver
-from barrel_p2p.support.tasks import start_task
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom
 
@@ -58,8 +58,8 @@ class JoiningService(Driver, PeerListener, NodeService):
         self.attachment = Attachment(kernel, overlay, membership, lambda: self.ready)
         self._file = MembersFile(kernel.disk)
         self._remembered = self._file.load() if is_seed(kernel.name, contacts) else Remembered()
-        self._to_save: tuple[events.FormerMember, ...] | None = None
-        self._saving: asyncio.Task[None] | None = None
+        self._to_save: tuple[events.FormerMember, ...] = ()
+        self._saving = PendingWrite(kernel, kernel.runtime.loop, lambda: self._file.save(self._to_save), _warn_of_disk)
         self._progress = asyncio.Event()
         self.on_ready: list[Callable[[], None]] = [self._progress.set, self.attachment.review]
         self._settles_at = kernel.now() + SETTLE_S
@@ -85,8 +85,7 @@ class JoiningService(Driver, PeerListener, NodeService):
         self.attachment.stop()
         if (former := self._machine.unsaved) is not None:
             self._save(former)
-        if self._saving is not None:
-            await self._saving
+        await self._saving.close()
 
     @property
     def ready(self) -> bool:
@@ -218,10 +217,8 @@ class JoiningService(Driver, PeerListener, NodeService):
 
     def _save(self, former: tuple[events.FormerMember, ...]) -> None:
         self._to_save = former
-        if self._saving is None or self._saving.done():
-            self._saving = start_task(self._write(), self._kernel.runtime.loop)
+        self._saving.ask()
 
-    async def _write(self) -> None:
-        while (former := self._to_save) is not None:
-            self._to_save = None
-            await self._file.save(former)
+
+def _warn_of_disk(error: Exception) -> None:
+    log.warning("can't write %s yet, so this node may be alone after a restart: %s", FILE, error)

@@ -6,7 +6,6 @@ while the hosts that hold their states are away.
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable, Collection
 from contextlib import closing
@@ -15,9 +14,9 @@ from typing import Final
 from msgspec import Struct
 
 from barrel_p2p.disk.formats import Format
+from barrel_p2p.disk.pending import PendingWrite
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.errors import ConfigError, StoreError
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.errors import StoreError
 
 log = logging.getLogger("barrel_p2p.storage")
 
@@ -58,17 +57,16 @@ class KnownKinds:
         self._hosts: dict[str, tuple[str, ...]] = {}
         self._unsaved: dict[str, tuple[str, ...]] = {}
         self._is_read = not context.disk.exists(NAME)
-        self._busy: asyncio.Task[None] | None = None
-        self._error: StoreError | ConfigError | None = None
+        self._pending = PendingWrite(
+            context, context.runtime.loop, self._write, lambda error: log.error("%s", error), lambda: self.changed()
+        )
         self.changed: Callable[[], None] = lambda: None
         self.foreign_nodes: frozenset[str] = frozenset()
         if not self._is_read:
-            self._wake()
+            self._pending.ask()
 
     def hosts(self, kind: str) -> tuple[str, ...] | None:
         """The hosts that were last known to hold states. None: the file has not been read, so try again later."""
-        if not self._is_read:
-            self._wake()
         return self._hosts.get(kind, () if self._is_read else None)
 
     def note(self, kind: str, hosts: Collection[str]) -> None:
@@ -93,7 +91,7 @@ class KnownKinds:
 
     @property
     def is_loading(self) -> bool:
-        return not self._is_read and self._error is None
+        return not self._is_read and self._pending.error is None
 
     @property
     def cluster(self) -> ClusterId:
@@ -115,44 +113,25 @@ class KnownKinds:
 
     async def flush(self) -> None:
         """Wait until the file has been read, and has all notes. Raises StoreError."""
-        if self._unsaved or not self._is_read:
-            self._wake()
-        if self._busy is not None:
-            await asyncio.shield(self._busy)
-        if self._error is not None:
-            raise StoreError(f"{self._context.name} can't keep {NAME}: {self._error}")
+        await self._pending.flush()
+        if self._pending.error is not None:
+            raise StoreError(f"{self._context.name} can't keep {NAME}: {self._pending.error}")
 
     async def close(self) -> None:
-        if self._busy is not None:
-            await self._busy
+        await self._pending.close()
 
     def _put(self, kind: str, hosts: tuple[str, ...]) -> None:
         self._hosts[kind] = hosts
         self._unsaved[kind] = hosts
-        self._wake()
+        self._pending.ask()
 
-    def _wake(self) -> None:
-        if self._busy is None:
-            self._busy = start_task(self._work(), self._context.runtime.loop)
-
-    async def _work(self) -> None:
-        unsaved: dict[str, tuple[str, ...]] = {}
-        try:
-            with closing(self._context.disk.worker()) as worker:
-                while self._unsaved or not self._is_read:
-                    unsaved = self._unsaved
-                    self._unsaved = {}
-                    stored = await worker.run(self._exchange, unsaved)
-                    self._hosts = stored | self._hosts
-                    self._is_read = True
-                    self._error = None
-        except (StoreError, ConfigError) as error:
-            self._unsaved = unsaved | self._unsaved  # for the next attempt
-            self._error = error
-            log.error("%s", error)
-        finally:
-            self._busy = None
-        self.changed()
+    async def _write(self) -> None:
+        unsaved = dict(self._unsaved)
+        with closing(self._context.disk.worker()) as worker:
+            stored = await worker.run(self._exchange, unsaved)
+        self._unsaved = {kind: hosts for kind, hosts in self._unsaved.items() if unsaved.get(kind) != hosts}
+        self._hosts = stored | self._hosts
+        self._is_read = True
 
     def _exchange(self, unsaved: dict[str, tuple[str, ...]]) -> dict[str, tuple[str, ...]]:
         with closing(self._context.disk.open(NAME, FORMAT)) as store:

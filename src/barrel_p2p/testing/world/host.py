@@ -58,7 +58,7 @@ class Host:
         self._app: App | None = None
         self._options: dict[str, Any] = {}
         self._loop: VirtualLoop | None = None  # while the process of the node exists
-        self._blocked_until = self._frozen_until = 0
+        self._blocked_until = self._frozen_until = self._full_until = 0
         self._waiting: dict[asyncio.Future[Any], None] = {}  # of other loops, for results of this one
 
     def __repr__(self) -> str:
@@ -202,6 +202,15 @@ class Host:
         self.port.frozen = self._clock.ms < self._frozen_until
         if self._loop is not None and self._clock.ms >= self._blocked_until:
             self._loop.resume()
+
+    def fill_disk(self, seconds: float) -> None:
+        """Let writes to the disk fail for a while, also across a restart of the node."""
+        self.disk.full = True
+        self._full_until = max(self._full_until, self._clock.ms + int(seconds * 1000))
+        self._clock.after(seconds * 1000, self._free_disk)
+
+    def _free_disk(self) -> None:
+        self.disk.full = self._clock.ms < self._full_until
 
     def unplug(self) -> None:
         """Cut the host off from all others, until ``plug_in``."""

@@ -1,0 +1,83 @@
+"""What a disk refuses stays pending. It is tried again by a timer, and once more at the stop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from barrel_p2p.errors import ConfigError
+from barrel_p2p.support.clock import Clock, Timers
+from barrel_p2p.support.tasks import start_task
+
+RETRY_S: Final = 1.0  # after a failure of the disk
+
+
+class PendingWrite:
+    """Keeps one small file up to date, with one attempt at a time.
+
+    Args:
+        write: Writes all that the file lacks by then. It raises ConfigError or OSError if the disk refuses.
+        refused: Gets the first error of a series, for the log.
+        attempted: Called after each series of writes, whether it has failed or not.
+
+    Attributes:
+        error: Why the latest attempt has failed, if it has.
+    """
+
+    def __init__(
+        self,
+        clock: Clock,
+        loop: asyncio.AbstractEventLoop,
+        write: Callable[[], Awaitable[None]],
+        refused: Callable[[Exception], None],
+        attempted: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._timers = Timers(clock)
+        self._loop = loop
+        self._write = write
+        self._refused = refused
+        self._attempted = attempted
+        self._is_due = False
+        self._writing: asyncio.Task[None] | None = None
+        self.error: Exception | None = None
+
+    def ask(self) -> None:
+        """The file lacks something. After a failure, that waits for the next attempt."""
+        self._is_due = True
+        if "retry" not in self._timers:
+            self._begin()
+
+    async def flush(self) -> None:
+        """Make an attempt now if one is due, and wait for it. ``error`` then tells the result."""
+        self._begin()
+        if self._writing is not None:
+            await asyncio.shield(self._writing)
+
+    async def close(self) -> None:
+        """Make the last attempt."""
+        self._timers.close()
+        self._begin()
+        if self._writing is not None:
+            await self._writing
+
+    def _begin(self) -> None:
+        if self._is_due and self._writing is None:
+            self._timers.cancel("retry")
+            self._writing = start_task(self._work(), self._loop)
+
+    async def _work(self) -> None:
+        try:
+            while self._is_due:
+                self._is_due = False
+                await self._write()
+                self.error = None
+        except (ConfigError, OSError) as error:
+            if self.error is None:
+                self._refused(error)
+            self.error = error
+            self._is_due = True
+            self._timers.start("retry", RETRY_S, self._begin)
+        finally:
+            self._writing = None
+        self._attempted()
