@@ -1,8 +1,8 @@
 """The copy of a replicated map on disk: a row for each key, live or removed, and the map's version vector.
 
 A write of the user is on disk before it is in memory or sent to anybody (``save``). Writes of other nodes are written
-as they are merged. If the disk refuses one, the map goes on in memory and tries again later. Nothing is lost by that,
-because other nodes have these writes.
+as they are merged. If the disk refuses one, the map goes on in memory and tries again later. It confirms no ``flush``
+meanwhile, see ``file_checks``.
 
 The version vector keeps removed values from coming back, see ``replication.version_vector``. It is
 true only if all rows are there. So it is written after the rows that it covers. It is thrown away if a row may be
@@ -249,18 +249,22 @@ class MapFile:
 
     def _catch_up(self) -> None:
         """Write what could not be written before, and the version vector."""
-        if self._unwritten:
-            try:
-                self._update(self._unwritten)
-            except StoreError as error:
-                log.debug("still %d entries unwritten: %s", len(self._unwritten), error)
-                return
-            log.info("%s: %d entries that had to wait are written", self._store.path, len(self._unwritten))
-            self._unwritten.clear()
+        try:
+            self.complete()
+        except StoreError as error:
+            log.debug("still %d entries unwritten: %s", len(self._unwritten), error)
+            return
         try:
             self._write_with_vector(())
         except StoreError as error:
             log.debug("what the map has seen could not be written: %s", error)
+
+    def complete(self) -> None:
+        """Write what the disk has refused, so that the file has the whole map. Raises StoreError."""
+        if self._unwritten:
+            self._update(self._unwritten)
+            log.info("%s: %d entries that had to wait are written", self._store.path, len(self._unwritten))
+            self._unwritten.clear()
 
     def _row(self, entry: Entry) -> tuple[bytes, bytes]:
         return key_bytes(entry.index), passing_on(self._codec.encode, delta_term([entry]))

@@ -12,13 +12,13 @@ from itertools import chain
 from typing import Final
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.errors import FlushError
+from barrel_p2p.errors import FlushError, StoreError
+from barrel_p2p.maps.file_checks import Answer, FileChecks
 from barrel_p2p.maps.syncing import RETRY, Syncing
 from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.entry import BUCKETS, Entry
 from barrel_p2p.replication.map_state import MapState
 from barrel_p2p.replication.receipts import EqualBuckets, MissingEntries, bucket_of
-from barrel_p2p.replication.replica_events import Outcome
 from barrel_p2p.support.shown import shown
 from barrel_p2p.support.slices import in_slices
 from barrel_p2p.term.types import Atom
@@ -40,13 +40,20 @@ class Flushing:
     """
 
     def __init__(
-        self, context: ServiceContext, name: Atom, state: MapState, replica: ReplicaDriver, syncing: Syncing
+        self,
+        context: ServiceContext,
+        name: Atom,
+        state: MapState,
+        replica: ReplicaDriver,
+        syncing: Syncing,
+        files: FileChecks,
     ) -> None:
         self._context = context
         self._name = name
         self._state = state
         self._replica = replica
         self._syncing = syncing
+        self._files = files
         self.written: set[int] = set()
         self.member: Atom | None = None
         self._since = state.clock.last
@@ -96,6 +103,7 @@ class Flushing:
             await self._syncing.learn_holders(self._name, self._replica)
             silent = []
             refusing = None
+            disk_failure = None
             for member in self._syncing.members(self._name):
                 if refusing is not None and not self._syncing.is_near(member):
                     continue  # Members have the same options, so one more refusal isn't worth a dial.
@@ -105,18 +113,25 @@ class Flushing:
                 if not pending:
                     self.member = member
                     return
-                if outcome == "failed":
+                if isinstance(outcome, StoreError):
+                    disk_failure = f"the disk of {member} has refused them: {outcome}"
+                elif outcome == "failed":
                     silent.append(member)
                 elif outcome != "absent":
                     refusing = member
             if refusing is not None:
                 return self._raise_refusal(refusing, pending)
+            if disk_failure is not None:
+                self._obstacle = disk_failure
+                if not silent:
+                    text = f"no member has confirmed the writes to the map {self._name}: {disk_failure}"
+                    raise FlushError(text, "refused")
             if not (silent or self._replica.is_closed):
                 raise FlushError(f"no other living member has the map {self._name} open", "no_holder")
             delay = RETRY.after(delay)
             await self._syncing.wait_for_change(self._name, self._replica, delay)
 
-    async def _ask(self, member: Atom, pending: Pending) -> Outcome:
+    async def _ask(self, member: Atom, pending: Pending) -> Answer:
         """Give a member what it lacks, and remove from ``pending`` what it then has."""
         # The digests leave tombstones out, so those are sent in any case.
         tombstones: list[Entry] = []
@@ -125,22 +140,28 @@ class Flushing:
         if not await self._replica.deliver_entries(member, tombstones):
             return "failed"
         equal = EqualBuckets(member, self._context.rng.getrandbits(30), self._state.map)
-        await self._replica.ask_for_digests(equal)
+        # Both share a round trip. The check leaves second, so that it covers all that the digests show.
+        _, stored = await asyncio.gather(self._replica.ask_for_digests(equal), self._files.ask(member, self._name))
+        if stored != "complete":
+            return stored
         for bucket in equal.buckets & pending.keys():
             del pending[bucket]
         return await self._read_back(member, pending) if pending else "complete"
 
-    async def _read_back(self, member: Atom, pending: Pending) -> Outcome:
+    async def _read_back(self, member: Atom, pending: Pending) -> Answer:
         receipt = MissingEntries(member)
         async for some in in_slices(list(pending.values()), BUCKETS_PER_TURN):
             receipt.expect(chain(*some))
         if not await self._replica.deliver_entries(member, _entries_of(pending)):
             return "failed"
         outcome = await self._replica.pull_buckets(receipt, list(pending))
-        if outcome not in ("failed", "absent"):
-            pending.clear()
-            for entry in filter(self._may_be_own, receipt.missing.values()):
-                pending.setdefault(bucket_of(entry), []).append(entry)
+        if outcome in ("failed", "absent"):
+            return outcome
+        if (stored := await self._files.ask(member, self._name)) != "complete":
+            return stored
+        pending.clear()
+        for entry in filter(self._may_be_own, receipt.missing.values()):
+            pending.setdefault(bucket_of(entry), []).append(entry)
         return outcome
 
     def _may_be_own(self, entry: Entry) -> bool:

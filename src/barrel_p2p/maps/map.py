@@ -31,6 +31,7 @@ from typing import Any, Final, Never, NoReturn, TypeVar, overload
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import MapClosed, NotConnected, NotSynced
 from barrel_p2p.maps.disk import MapFile
+from barrel_p2p.maps.file_checks import FileChecks
 from barrel_p2p.maps.flushing import Flushing
 from barrel_p2p.maps.former import FormerEntries
 from barrel_p2p.maps.syncing import Syncing
@@ -119,6 +120,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         file: MapFile | None,
         anti_entropy_ms: int,
         syncing: Syncing,
+        file_checks: FileChecks,
     ) -> None:
         self.name = name
         """The name under which the map was opened."""
@@ -146,7 +148,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             anti_entropy_s=anti_entropy_ms / 1000,
             has_holders=True,
         )
-        self._flushing = Flushing(context, name, state, self._replica, syncing)
+        self._flushing = Flushing(context, name, state, self._replica, syncing, file_checks)
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -522,7 +524,8 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             orders["17"] = "paid"
             await orders.flush()
 
-        A later write of the same key counts in its place. A client doesn't count as a member.
+        A later write of the same key counts in its place. A client doesn't count as a member. A member with
+        ``persist=True`` confirms only what its file holds.
 
         Args:
             timeout: Seconds to wait. ``None`` waits for ever.

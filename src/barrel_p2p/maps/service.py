@@ -22,6 +22,7 @@ from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.maps.delivery import DRAIN_S, Delivery
 from barrel_p2p.maps.disk import MAP_FORMAT, MapFile
 from barrel_p2p.maps.erlang_copies import ErlangCopies
+from barrel_p2p.maps.file_checks import FileChecks
 from barrel_p2p.maps.hand_over import HandOver
 from barrel_p2p.maps.holders import number_of_type
 from barrel_p2p.maps.map import ReplicatedMap
@@ -122,6 +123,7 @@ class MapsService(NodeService):
         self.syncing = Syncing(context, overlay, replication, membership, joining, self._sharing.holders)
         hand_over = HandOver(context, overlay, replication, membership, self._sharing.holders, self.syncing)
         self.delivery = Delivery(context, hand_over)
+        self._file_checks = FileChecks(context, self._complete_file)
         self.is_stopped = False
         self._erlang_copies = ErlangCopies(context, membership, self._sharing.holders, self._replicas)
         membership.watch(lambda _: self.syncing.news.set())
@@ -169,7 +171,14 @@ class MapsService(NodeService):
                 yield from file.load()
             undelivered = self.delivery.take_back(name)
             opened = ReplicatedMap(
-                self._context, name, state, self._replication, file, options.anti_entropy_ms, self.syncing
+                self._context,
+                name,
+                state,
+                self._replication,
+                file,
+                options.anti_entropy_ms,
+                self.syncing,
+                self._file_checks,
             )
             self.opened[name] = opened, options
             if pruning is not None:
@@ -303,6 +312,12 @@ class MapsService(NodeService):
 
     def _replicas(self) -> dict[Atom, ReplicaDriver]:
         return {name: opened._replica for name, (opened, _) in self.opened.items()}
+
+    def _complete_file(self, name: Atom) -> bool:
+        opened, _ = self.opened.get(name, (None, None))
+        if opened is not None and opened._file is not None:
+            opened._file.complete()
+        return opened is not None
 
     def _view_changed(self, what: Notification) -> None:
         self.syncing.news.set()

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from barrel_p2p import FlushError, StoreError
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from harness.internals import service_of
 from harness.stories import story
@@ -34,3 +35,46 @@ async def test_small_files_get_what_a_full_disk_has_refused(world, end):
     assert b"invoice 17" in files["reminders.db"]
     for name in ("reminders.db", "members.db", "kinds.db"):
         assert other.name.encode() in files[name], name
+
+
+def orders(node):
+    return node.maps.open("orders", persist=True)
+
+
+async def pay(node):
+    orders(node)["17"] = "paid"
+    await orders(node).flush()
+
+
+@story
+async def test_a_flush_is_confirmed_only_by_a_member_whose_file_has_the_write(world):
+    members = first, second = await world.cluster(2, orders)
+    client = await world.client(contact_nodes=[first.name])
+    first.disk.full = second.disk.full = True
+    with pytest.raises(FlushError, match="disk is full") as refused:
+        await client.run(pay, client.node)
+    assert refused.value.reason == "refused"
+    second.disk.full = False
+    await client.run(orders(client.node).flush)
+    for host in (client, *members):
+        host.kill()
+    await second.start(orders, contact_nodes=[])
+    assert orders(second.node)["17"] == "paid"
+
+
+@pytest.mark.parametrize("has_file", [False, True])
+@story
+async def test_a_client_gets_the_error_of_the_disks_that_refuse_its_reminder(world, has_file):
+    first, second = await world.cluster(2)
+    client = await world.client(contact_nodes=[first.name])
+    await asyncio.sleep(3)
+    remind = client.node.reminders.remind_after
+    if has_file:
+        await client.run(remind, "invoice 16", 3600)
+    first.disk.full = second.disk.full = True
+    with pytest.raises(StoreError, match="disk is full"):
+        await client.run(remind, "invoice 17", 3600)
+    second.disk.full = False
+    await client.run(remind, "invoice 18", 3600)
+    content = second.disk.backup()["reminders.db"]
+    assert b"invoice 18" in content and b"invoice 17" not in content

@@ -179,7 +179,10 @@ class Copy(NodeService):
     async def write(self, operation: Put | Remove) -> None:
         """Write to the disk, then to memory, then to other nodes, and wait for the flush."""
         entry = self.prepare(operation)
-        file = self._open()
+        try:
+            file = self._open()
+        except ConfigError as error:
+            raise StoreError(str(error)) from None
         file.save(entry)
         self._replica.write(Commit(entry))
         self._replica.write(Announce([entry.index]))

@@ -16,7 +16,7 @@ from barrel_p2p.cluster.placement.rendezvous import partition
 from barrel_p2p.cluster.reminders.kinds import is_value
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.errors import BarrelError
+from barrel_p2p.errors import BarrelError, StoreError
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.term.types import Atom
 
@@ -42,7 +42,12 @@ class Relay:
         context.exports.serve(self._write_for_client, MODULE, "write")
 
     async def write(self, key: Any, value: Any) -> bool | None:
-        """Return the result of a member's ``store``, or None if no member has confirmed the write."""
+        """Return the result of a member's ``store``, or None if no member has confirmed the write.
+
+        Raises:
+            StoreError: No member has confirmed it, and the disk of one has refused it.
+        """
+        refusal = None
         async with self._pending:
             asked: list[Atom] = []
             while len(asked) < MAX_MEMBERS and (member := self._choose(asked)) is not None:
@@ -52,6 +57,10 @@ class Relay:
                         return result
                     case ("invalid", str() as why):
                         raise ValueError(why)
+                    case ("disk", str() as why):
+                        refusal = StoreError(f"the disk of {member} has refused the change of the reminder: {why}")
+        if refusal is not None:
+            raise refusal
         return None
 
     def _choose(self, asked: list[Atom]) -> Atom | None:
@@ -86,5 +95,7 @@ class Relay:
             return await self._store(key, value)
         except ValueError as error:
             return Atom("invalid"), str(error)
-        except BarrelError:  # this node stops, or its disk has failed
+        except StoreError as error:
+            return Atom("disk"), str(error)
+        except BarrelError:  # This node stops.
             return Atom("failed")
