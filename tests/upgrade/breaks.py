@@ -28,12 +28,7 @@ class Break:
 
 BREAKS = (
     # Changes without an error
-    Break(
-        "an entity's class with an attribute",
-        tests=(
-            "simulation/entities/test_entity_reminders.py::test_attributes_of_the_class_are_options_unless_they_are_its_own",
-        ),
-    ),
+    Break("an entity's class with an attribute"),
     Break("a handle from `ref`", api=("barrel_p2p.Entity.ref(timeout): parameter default was changed",)),
     Break(
         "a server with a `terminate`",

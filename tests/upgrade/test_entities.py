@@ -10,6 +10,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from harness.net.switch import Switch
 from harness.waiting import block_until
 from upgrade.releases import COMMITS, TODAY, V0_1_0, built
 from upgrade.running import Program, addresses
@@ -23,9 +24,11 @@ QUITO = "shop-quito@127.0.0.1"
 class Hosts:
     """``options`` are those of the nodes, and ``kind`` has those of ``register``."""
 
-    def __init__(self, directory, stack):
+    def __init__(self, directory, stack, machines=()):
         self._directory, self._stack = directory, stack
-        self._peers = addresses([*NAMES, QUITO])
+        self._insides = {f"shop@{machine.address}": machine.inside for machine in machines}
+        self._peers = {f"shop@{machine.address}": (machine.address, 4433) for machine in machines}
+        self._peers = self._peers or addresses([*NAMES, QUITO])
         self._programs = []
         self._lives = {}  # of the running nodes
         self._rounds = {}  # by life
@@ -36,6 +39,7 @@ class Hosts:
     def start(self, release, name):
         life = self._lives[name] = len(self._programs)
         options = {"listen_port": self._peers[name][1], "peers": self._peers, "life": life, **self.options}
+        options["inside"] = self._insides.get(name, ())
         program = self._stack.enter_context(Program(release, "talker.py", self._directory, name, **options))
         self._programs.append(program)
         self.running[name] = program
@@ -91,6 +95,26 @@ class Hosts:
 def hosts(tmp_path):
     with ExitStack() as stack:
         yield Hosts(tmp_path, stack)
+
+
+@pytest.mark.parametrize("way", ["node by node", "stopped"])
+def test_a_cluster_of_several_machines_is_upgraded_without_init(way, tmp_path, last_release):
+    with ExitStack() as stack:
+        machines = stack.enter_context(Switch(3)).hosts
+        names = [f"shop@{machine.address}" for machine in machines]
+        hosts = Hosts(tmp_path, stack, machines)
+        hosts.options = {"contact_nodes": names, "cookie": None, "cluster_secret": "s" * 40}
+        hosts.add(last_release, *names)
+        if way == "stopped":
+            hosts.rest_all()
+            for name in names:
+                hosts.running.pop(name).terminate()
+            hosts.add(TODAY, *names)
+        else:
+            for name in names:
+                hosts.replace(name, TODAY, keeps_disk=name != names[1])
+        hosts.rest_all()
+        hosts.check_states(hosts.running[names[0]])
 
 
 def test_hosts_with_a_quorum_are_upgraded_one_by_one(hosts, last_release):
