@@ -16,7 +16,7 @@ from barrel_p2p.term.types import Atom
 
 FILE: Final = "reminders.db"
 REMINDER_FORMAT: Final = Format("reminders", version=1)
-MEMBERS_NOTE: Final = "members"  # JSON; 0.1.0 neither writes nor reads it
+MEMBERS_NOTE: Final = "members"  # JSON; a file may lack it
 
 
 class ReminderFile(MapFile):

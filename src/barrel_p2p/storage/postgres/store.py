@@ -8,17 +8,19 @@ import logging
 import secrets
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import Struct
 
 from barrel_p2p.errors import ConfigError, StaleEpoch
-from barrel_p2p.migrations.postgres_place import SessionAtOldPlace
 from barrel_p2p.storage.contract import Claim, IdentifiedStore, Identity, unavailable
 from barrel_p2p.storage.postgres import due, sql
 from barrel_p2p.storage.postgres.address import Address, fault_of
 from barrel_p2p.storage.postgres.batches import UNKNOWN_FATE, Batches, Request
 from barrel_p2p.storage.postgres.session import Session
+
+if TYPE_CHECKING:
+    from barrel_p2p.migrations.postgres_place import SessionAtOldPlace
 
 log = logging.getLogger("barrel_p2p.storage")
 
@@ -59,8 +61,12 @@ class PostgresStore(IdentifiedStore):
         if address is None:
             raise ConfigError(f"the URL of the PostgreSQL store {fault}")
         self._address = address
-        self._session = Session(address) if address.psql_reads_alike else SessionAtOldPlace(address)
-        self._batches = Batches(address, self._session)
+        self._old_place: SessionAtOldPlace | None = None
+        if not address.psql_reads_alike:
+            from barrel_p2p.migrations import postgres_place  # It imports this package.
+
+            self._old_place = postgres_place.SessionAtOldPlace(address)
+        self._batches = Batches(address, self._old_place or Session(address))
         self._tags = itertools.count()
 
     async def take(self, kind: str, key: bytes) -> tuple[Claim, bytes | None]:
@@ -114,13 +120,13 @@ class PostgresStore(IdentifiedStore):
         proposed = secrets.token_hex(16).encode()
         request = Request(sql.IDENTIFY, (next(self._tags), proposed, kind), sql.IDENTITY_ROW)
         (found,) = await self._batches.ask(request, _deadline())
-        has_left = isinstance(self._session, SessionAtOldPlace) and self._address.psql_reads_alike
+        has_left = self._old_place is not None and self._address.psql_reads_alike
         return Identity(found["state"].decode(), found["is_unused"], self._address.is_foreign, has_left)
 
     def leave_old_place(self) -> None:
         """Internal to the library."""
-        if isinstance(self._session, SessionAtOldPlace):
-            self._session.leave()
+        if self._old_place is not None:
+            self._old_place.leave()
 
     async def collect(self, kind: str, keep: bytes) -> None:
         """Delete the rows of a kind that have no state, except that of the key ``keep``. Hosts do this regularly."""
