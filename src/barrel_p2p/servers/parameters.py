@@ -126,7 +126,7 @@ class Parameters:
                 return text
         elif name in self._converters and allows(hint, value):  # it is ambiguous, which the log says
             return value
-        if isinstance(value, _admitted(hint)):  # the releases check no alias, so their programs may pass anything
+        if isinstance(value, _admitted(hint)):  # An alias is converted, but it isn't among the checked annotations.
             return value
         annotation = self.signature.parameters[name].annotation
         wanted = annotation if isinstance(annotation, str) else inspect.formatannotation(annotation)
