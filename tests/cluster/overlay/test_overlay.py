@@ -158,27 +158,26 @@ async def test_channels_that_nobody_uses_are_closed_and_open_again(cluster: Clus
     await until(lambda: set(bob.nodes()) == set(bob.active_view()), 30)
 
 
-@pytest.mark.usefixtures("small_views", "quick_release")
+@pytest.mark.usefixtures("quick_release")
 async def test_an_open_stream_keeps_its_channel(cluster: Cluster, carrier: str) -> None:
     if carrier != "barrel_p2p":
         pytest.skip("streams need QUIC")
 
-    options: dict[str, Any] = {"dist_gc_sweep_period_ms": 100, "dist_gc_min_age_ms": 300, "active_size": 1}
-    seed, middle, far = [await cluster.node(name, **options) for name in ("seed", "middle", "far")]
-    await middle.join(seed.name)
-    await far.join(middle.name)
+    options: dict[str, Any] = {"dist_gc_sweep_period_ms": 100, "dist_gc_min_age_ms": 300, "active_size": 3}
+    seed, *others, far = [await cluster.node(f"n{i}", **options) for i in range(6)]
+    for node in (*others, far):
+        await node.join(seed.name)
 
     async def wait_for_end(stream: Stream) -> None:
         await stream.read()
 
-    (neighbour,) = far.active_view()
-    other = middle if neighbour == seed.name else seed
+    other = next(node for node in (*others, seed) if node.name not in far.active_view())
     other.streams.register_acceptor("quiet", wait_for_end)
     quiet = await far.streams.open("quiet", other.name)
     await asyncio.sleep(1.5)  # some times as long as an unused channel lives
     assert other.name in far.nodes()
     quiet.reset()
-    await until(lambda: far.nodes() == [neighbour], 30)
+    await until(lambda: set(far.nodes()) == set(far.active_view()), 30)  # the neighbours may change meanwhile
 
 
 @pytest.mark.slow

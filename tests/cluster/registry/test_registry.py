@@ -293,21 +293,21 @@ async def test_who_is_lost_or_does_not_answer_comes_last_until_it_is_back(cluste
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("small_views", "quick_release")
+@pytest.mark.usefixtures("quick_release")
 async def test_a_channel_that_is_closed_by_agreement_is_no_loss(cluster: Cluster) -> None:
-    options: dict[str, Any] = {"dist_gc_sweep_period_ms": 100, "dist_gc_min_age_ms": 300, "active_size": 1}
-    nodes = far, middle, seed = [await cluster.node(name, **options) for name in ("far", "middle", "seed")]
-    await middle.join(seed.name)
-    await far.join(middle.name)
+    options: dict[str, Any] = {"dist_gc_sweep_period_ms": 100, "dist_gc_min_age_ms": 300, "active_size": 3}
+    nodes = [await cluster.node(f"n{i}", **options) for i in range(6)]
+    for one, other in pairwise(nodes):
+        await other.join(one.name)
     for node in nodes:
         node.registry.register(LABELS["path"], await Adder.start(node=node))
-    (neighbour,) = far.active_view()
-    other = middle if neighbour == seed.name else seed
+    *others, far = nodes
     for _ in range(4):  # either side may be the one that closes it
-        assert await far.ping(other.name)
-        await until(lambda: far.nodes() == [neighbour], 30)
+        for other in others:  # two of them are no neighbours
+            assert await far.ping(other.name)
+        await until(lambda: set(far.nodes()) == set(far.active_view()), 30)  # the neighbours may change meanwhile
         for node in nodes:
-            await until(lambda node=node: len(nodes_of(node, LABELS["path"])) == 3)  # type: ignore[misc]
+            await until(lambda node=node: len(nodes_of(node, LABELS["path"])) == 6)  # type: ignore[misc]
             first, *rest = nodes_of(node, LABELS["path"])
             assert first == node.name and rest == sorted(rest)
 
