@@ -125,7 +125,8 @@ class Syncing:
         missing = [node for node in self.sources(progress.name) if node not in progress.merged]
         half_copied = progress.replica.machine.incomplete_from
         if half_copied is not None and not missing:
-            # The last source has gone in the middle of its copy. Either it has left, or this node is cut off.
+            # The last source has gone in the middle of its copy. If it has left, there is nothing to wait for, not
+            # even a join. If this node is cut off, the rest of the copy is still due.
             if self._may_be_cut_off_from(half_copied) and half_copied not in progress.merged:
                 missing = [half_copied]
         elif not self.has_joined:
@@ -147,7 +148,7 @@ class Syncing:
         await self.news.wait()
 
     async def _pull_some(self, progress: _Progress, untried: list[Atom]) -> None:
-        """Pull from the near nodes and then from one that may need a dial, until one of ``untried`` is merged.
+        """Pull from the near nodes and then from one that may need a dial, until one fails or a source is merged.
 
         Near holders that are merged already are asked again. They may have caught up since, and then cover more.
         """

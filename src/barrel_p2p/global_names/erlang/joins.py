@@ -5,7 +5,7 @@ other in a session, which begins when their connection opens. If Python members 
 Erlang would wait for all of them. So this node ignores them, and *joins* the Erlang nodes by itself, once its program
 has used a name. Each connected Erlang node, a key of ``core.erlang``, is in one of these states::
 
-    UNUSED       The program has used no name yet. Nothing is sent.
+    UNUSED       The program has used no name yet. This node begins no exchange.
     DUE          The node must be joined, and the present attempt, if any, doesn't cover it.
     ATTEMPTED    The present attempt covers it.
     SETTLED      It is joined, or it can't be: it runs no ``global``, shares no names, or is ``unsupported``.
@@ -25,7 +25,7 @@ Any node becomes DUE again when it has forgotten this one (``remove_connection``
 connection stays, because the overlay needs it. For the same reason this node reports no lost connections.
 
 Invariant: ``_attempted`` is a part of ``core.unjoined``, which is a part of ``core.erlang``.
-Invariant: the task runs while a node isn't SETTLED, and the program's operations wait exactly as long as it runs.
+Invariant: the task runs while a node is DUE or ATTEMPTED, and the program's operations wait exactly as long.
 Invariant: an attempt settles only nodes that are still ATTEMPTED. So a node that became DUE meanwhile is joined again.
 Invariant: names are read and written only under the lock.
 """
@@ -181,7 +181,7 @@ class Joins:
     async def _exchange_names(self) -> None:
         """Steps 2 to 5."""
         core = self._core
-        lock = (wire.GLOBAL, [core.pid])  # Its requester differs from that of this node's changes, so they exclude it.
+        lock = (wire.GLOBAL, [core.pid])  # A requester of its own, so that this node's changes of names wait for it.
         nodes = sorted({*self._attempted, *core.joined})
         boss = nodes[-1]  # All who compete for the lock begin there.
         held = await core.acquire(lock, [boss], [core.me, *nodes])
@@ -242,7 +242,7 @@ class Joins:
             await self._take_name(node, row)
 
     async def _take_name(self, erlang: Atom, row: Row) -> None:
-        """Each node resolves only the clashes of its own processes."""
+        """Take a row of an Erlang node's table. Each Python node resolves only the clashes of its own processes."""
         core = self._core
         name, pid, method = row
         ours = core.names.find(name)
@@ -250,16 +250,22 @@ class Joins:
             core.insert(name, pid, method, core.pid)
         if not core.is_foreign(pid.node):  # Python members tell each other their names.
             return
-        if ours is not None and ours.pid.node == core.me:
-            winner = await self._resolve(ours, pid, method)  # The resolve function may choose neither.
-            if winner != ours.pid:
-                core.withdraw(name, ours.pid, None)
-            if winner != pid:
-                await displace(core, name, pid, erlang)
-                await withdraw(core, name, pid)
-                return
+        if ours is not None and ours.pid.node == core.me and not await self._wins_clash(erlang, row, ours):
+            return
         if pid.node in core.erlang and core.where(name) != pid:
             core.insert(name, pid, method, core.pid)
+
+    async def _wins_clash(self, erlang: Atom, row: Row, ours: Entry) -> bool:
+        """Take the name from each loser, and return whether the row's process keeps it. Both may lose."""
+        core = self._core
+        name, pid, method = row
+        winner = await self._resolve(ours, pid, method)
+        if winner != ours.pid:
+            core.withdraw(name, ours.pid, None)
+        if winner != pid:
+            await displace(core, name, pid, erlang)
+            await withdraw(core, name, pid)
+        return bool(winner == pid)
 
     async def _resolve(self, ours: Entry, theirs: Pid, method: Any) -> Any:
         """As in OTP, the node with the smaller name runs its function. If it fails to, the peer's process wins."""
