@@ -1,7 +1,8 @@
 """The cluster's memory that it has been initialized, and its id.
 
 Each node that knows it has a note on its disk, and offers a service in the registry. Each node that sees the service
-takes the note. So the news reaches all members, also those that join later, and survives a stop of all nodes.
+takes the note. So the news reaches all members, also those that join later, and survives a stop of all nodes. A node
+that knows only of saved states, or of an id, takes the note when it sees a host of entities.
 
 ``init`` also makes a random *id*. Two clusters may meet, as when one gets an address that the other remembers. Hosts
 with different ids then ignore each other, so that neither history replaces the other.
@@ -17,6 +18,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import NodeService, ServiceContext
+from barrel_p2p.entities.wire import ENTITIES
 from barrel_p2p.registry.service import RegistryService
 from barrel_p2p.registry.state import ServiceChange
 from barrel_p2p.storage.embedded.known import ClusterId, KnownKinds
@@ -43,6 +45,7 @@ class Initialization(NodeService):
         self.known = known
         self._timers = Timers(context)
         self._once = OnceLog(log)
+        self._has_seen_host = False
         self._is_offered = False
         self._has_states = False
         self._told: object = None
@@ -73,6 +76,9 @@ class Initialization(NodeService):
         if any(change.name == SERVICE for change in changes):
             self.known.note_initialized()
             self._review_soon()
+        if not self._has_seen_host and any(change.name.startswith(ENTITIES) for change in changes):
+            self._has_seen_host = True
+            self._review_soon()
 
     def _review_soon(self) -> None:
         self._timers.ensure("review", 0, self._review)  # the registry may be calling
@@ -81,8 +87,8 @@ class Initialization(NodeService):
         known = self.known
         if known.is_loading:
             return
-        if known.is_initialized and not self._context.begins_clusters:
-            known.note_initialized()  # saved states show it too
+        if known.is_initialized and self._has_seen_host and not self._context.begins_clusters:
+            known.note_initialized()
         ids = {each.node: _id_in(each.meta) for each in self._registry.lookup(SERVICE)}
         if not known.cluster.is_final:
             known.note_cluster(self._choose(ids))

@@ -9,10 +9,12 @@ from contextvars import Context
 from random import Random
 from typing import Any, Final
 
+from barrel_p2p.entities.hosts.initialization import Initialization
 from barrel_p2p.errors import BarrelError, ConfigError, FlushError
 from barrel_p2p.node.client import Visitor
 from barrel_p2p.node.node import Node
 from barrel_p2p.process.current import runtime_of
+from barrel_p2p.storage.embedded.known import ClusterId
 from barrel_p2p.support.futures import set_exception, set_result
 from barrel_p2p.term.node_name import fingerprint_in, validate_node_name
 from barrel_p2p.testing.scenario import Clocks
@@ -56,6 +58,7 @@ class Host:
         self._uptime = rng.uniform(0, MAX_UPTIME_S)
         self._wall_offset_ms = EPOCH_MS + rng.uniform(-1000, 1000) * clocks.offset
         self._app: App | None = None
+        self._first_cluster: ClusterId | None = None  # The next start finds itself initialized with this id.
         self._options: dict[str, Any] = {}
         self._loop: VirtualLoop | None = None  # while the process of the node exists
         self._blocked_until = self._frozen_until = self._full_until = 0
@@ -100,6 +103,7 @@ class Host:
         assert loop is not None
         try:
             async with self.node:
+                self._initialize()
                 if self._app is not None and inspect.isawaitable(result := self._app(self.node)):
                     await result
                 set_result(started, None)
@@ -111,6 +115,12 @@ class Host:
                 loop.call_exception_handler({"message": "the program has crashed", "exception": error})
         if self._loop is loop:
             self.kill()
+
+    def _initialize(self) -> None:
+        """Only once, because a host whose disk is replaced must forget it."""
+        cluster, self._first_cluster = self._first_cluster, None
+        if cluster is not None and self.node.options.auto_init is None:
+            self.node._service(Initialization).known.note_cluster(cluster)
 
     async def stop(self) -> None:
         """Stop the node gracefully, and wait until its process has ended."""

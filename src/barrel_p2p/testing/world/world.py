@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
-from contextlib import suppress
 from contextvars import Context
 from random import Random
 from typing import Any, Final, TypeVar
 
-from barrel_p2p.errors import BarrelError, StoreError
+from barrel_p2p.errors import BarrelError
+from barrel_p2p.storage.embedded.known import ClusterId
 from barrel_p2p.support.blocks import contextmanager
 from barrel_p2p.term.node_name import FINGERPRINT_DIGITS
 from barrel_p2p.testing.clock import Clock
@@ -158,15 +158,15 @@ class World:
     async def cluster(self, size: int, app: App | None = None, **options: Any) -> list[Host]:
         """Start the nodes ``n1``, ``n2``, ..., and wait until all know each other and are ready.
 
-        ``n1`` initializes the cluster, unless ``auto_init`` is given.
-        It is the others' contact. A node that doesn't get ready is waited for only ``READY_S`` seconds.
+        The cluster is initialized, as by ``barrel entities init``, unless ``auto_init`` is given.
+        ``n1`` is the others' contact. A node that doesn't get ready is waited for only ``READY_S`` seconds.
         """
-        hosts = [await self.start("n1", app, **options)]
-        if hosts[0].node.options.auto_init is None:
-            with suppress(StoreError):  # A node whose disk is full still knows it.
-                await hosts[0].run(hosts[0].node.entities.init)
-        options.setdefault("contact_nodes", (hosts[0].name,))
-        hosts += [await self.start(f"n{number}", app, **options) for number in range(2, size + 1)]
+        hosts = []
+        for number in range(1, size + 1):
+            host = self.host(f"n{number}")
+            host._first_cluster = ClusterId("simulated")
+            hosts.append(await host.start(app, **options))
+            options.setdefault("contact_nodes", (host.name,))
         await self.until(lambda: all(len(host.node.members()) == size for host in hosts))
         deadline = self.now + READY_S
         await self.until(lambda: self.now >= deadline or all(host.node.ready for host in hosts))
