@@ -42,6 +42,9 @@ async def test_maps(cluster: Cluster, second_name: SecondName) -> None:
 class Upper(Entity):
     kind = "Cart"
 
+    async def init(self, key, state=None):
+        pass
+
     @method
     async def put(self, item: str) -> str:
         await self.save(item)

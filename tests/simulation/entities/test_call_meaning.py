@@ -389,11 +389,11 @@ async def test_a_cast_that_waits_for_its_entity_keeps_its_value(world, place):
 
     async def change_after_cast():
         things = ["sent"]
-        cast(entity("shelf", 1), things)
+        cast(entity("shelf", (Status.PAID, [])), things)
         things.append("changed")
-        return await Shelf.ref(1, timeout=60).show()
+        return await Shelf.ref((Status.PAID, []), timeout=60).show()
 
-    assert await caller.run(change_after_cast) == "1 [['sent']]"
+    assert await caller.run(change_after_cast) == f"({Status.PAID!r}, []) [['sent']]"
 
 
 @story
@@ -401,7 +401,7 @@ async def test_a_value_that_cannot_be_sent_passes_on_one_node_with_one_warning(w
     caller = await caller_of(world, "same node", Shelf)
     for key in range(3):
         lock = threading.Lock()
-        assert await caller.run(Shelf.ref(key, timeout=60).echo, lock) is lock
+        assert await caller.run(Shelf.ref((Status.PAID, [key]), timeout=60).echo, lock) is lock
     (warning,) = [line.text for line in warnings_of(world)]
     assert "'shelf'" in warning and "lock has no Erlang form" in warning
 

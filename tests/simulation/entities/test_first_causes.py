@@ -27,7 +27,7 @@ def app(node):
 
 async def failure(seconds=0):
     with pytest.raises(CallError) as raised:
-        await Job.ref("export").work(seconds)
+        await Job.ref("export", timeout=5).work(seconds)
     return str(raised.value)
 
 

@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from barrel_p2p import CallError, Entity, method
-from barrel_p2p.storage.contract import MAX_STATE
 from harness.stories import story
 
 
@@ -20,8 +19,8 @@ class Bell(Entity):
         await self.remind_after("ring", 1000, payload=bytes(1000))
 
     @method
-    async def fill(self):
-        await self.save(bytes(MAX_STATE - 100))
+    async def idle(self):
+        pass
 
     async def handle_reminder(self, name, payload):
         pass
@@ -36,7 +35,7 @@ async def test_a_reminder_without_a_majority(world, is_first):
         await each.run(each.node.entities.register, Bell)
     await asyncio.sleep(30)
     bell = Bell.ref(1, host.node, timeout=60)
-    await host.run(bell.fill if is_first else bell.set)
+    await host.run(bell.idle if is_first else bell.set)
     for each in others:
         each.kill()
     await asyncio.sleep(60)

@@ -73,7 +73,7 @@ async def test_an_overloaded_throttle_rejects_on_arrival_but_lets_a_retrying_tas
     async def seconds_until_rejection():
         began = world.now
         with pytest.raises(Overloaded):
-            await Room.ref(0).clean()
+            await Room.ref(0, timeout=5).clean()
         return world.now - began
 
     async def rush():

@@ -182,12 +182,18 @@ async def test_calls_of_a_running_entity_that_expire_at_their_node_name_the_over
 
 @pytest.mark.parametrize(("fault", "lasts"), [("block", 6), ("freeze", 60)])
 @pytest.mark.parametrize(
-    ("name", "seconds", "keys", "rate"),
-    [("work", 0.05, 1, 100), ("work", 2, 1, 20), ("work_atomically", 0.1, 1, 40), ("wait", 0.5, 50, 200)],
+    ("name", "seconds", "keys", "rate", "timeout"),
+    [
+        ("work", 0.05, 1, 100, 5),
+        ("work", 2, 1, 20, 5),
+        ("work_atomically", 0.1, 1, 40, 5),
+        ("wait", 0.5, 50, 200, 5),
+        pytest.param("work", 0.25, 1, 20, 30, marks=pytest.mark.slow),
+    ],
 )
 @story
 async def test_a_steady_load_is_served_at_capacity_again_after_an_outage(
-    world, fault, lasts, name, seconds, keys, rate
+    world, fault, lasts, name, seconds, keys, rate, timeout
 ):
     """The outage leaves a line in which each call has nearly timed out when it is sent. That must not last."""
     caller, host, *_ = await workshop(world)
@@ -196,13 +202,13 @@ async def test_a_steady_load_is_served_at_capacity_again_after_an_outage(
 
     def call(number):
         arguments = (seconds,) if name == "wait" else (number, seconds)
-        return getattr(Worker.ref(own[number % keys]), name)(*arguments)
+        return getattr(Worker.ref(own[number % keys], timeout=timeout), name)(*arguments)
 
-    rush = caller.run(offer, call, 35 * rate, rate)
+    rush = caller.run(offer, call, 7 * timeout * rate, rate)
     await asyncio.sleep(2)
     getattr(host, fault)(lasts)
     capacity = rate if name == "wait" else 1 / seconds
-    assert (await rush)[25 * rate :].count(None) >= 0.8 * 10 * capacity
+    assert (await rush)[5 * timeout * rate :].count(None) >= 0.8 * 2 * timeout * capacity
 
 
 @story
@@ -309,7 +315,7 @@ async def test_batches_that_fit_their_timeout_pass_soon_after_one_that_does_not(
     (host,) = await world.cluster(1, lambda node: node.entities.register("worker", lambda: Worker(world, [])))
 
     async def failures_of(size):
-        calls = [Worker.ref(1).work(number, 0.09) for number in range(size)]
+        calls = [Worker.ref(1, timeout=5).work(number, 0.09) for number in range(size)]
         results = await asyncio.gather(*calls, asyncio.sleep(4), return_exceptions=True)
         return sum(isinstance(result, CallError) for result in results)
 

@@ -312,15 +312,16 @@ async def test_another_node_runs_init_only_as_an_admin(world):
 
 
 @story
-async def test_a_client_with_the_only_copy_warns_at_the_first_save_and_at_its_stop(world):
-    client = await world.client(app)
-    await ask(client, None)
-    assert not logged(world, "no lasting disk")
-    for line in ("tea", "milk"):
-        await ask(client, line)
-    assert len(logged(world, "no lasting disk")) == 1
+async def test_the_last_host_does_not_leave_its_states_to_a_client(world):
+    host = await world.start("host", app)
+    client = await world.client(app, contact_nodes=[host.name])
+    await ask(client, "tea")
+    await host.stop()
+    await asyncio.sleep(30)
+    assert all(isinstance(error, StateUnavailable) for error in await ask(client, "milk"))
     await client.stop()
-    assert len(logged(world, "A client's copy is lost")) == 1
+    await host.start()
+    assert await ask(host, "jam", 30) == [["tea", "jam"]] * len(KEYS)
 
 
 @story

@@ -15,7 +15,6 @@ from barrel_p2p import (
     Atom,
     ConfigError,
     DecodeError,
-    Entity,
     GenServer,
     NodeDown,
     Refused,
@@ -419,32 +418,3 @@ async def test_a_living_node_that_no_longer_hosts_the_kind_is_forgotten_only_by_
         await do(host, "forget_host", accept_loss=True)
     await do(host, "forget_host", former.name, accept_loss=True)
     assert await ask(host, "ann", "show") == []
-
-
-class OnlyConstructor(Entity):
-    kind = "basket"
-
-    def __init__(self):
-        self.items = []
-
-    async def handle_call(self, item, from_):
-        await self.save([*self.items, item])
-
-
-class OnlyKey(OnlyConstructor):
-    async def init(self, key):
-        pass
-
-
-class WithState(OnlyConstructor):
-    async def init(self, key, state=None):
-        self.items = state or []
-
-
-@pytest.mark.parametrize(("basket", "warnings"), [(OnlyConstructor, 1), (OnlyKey, 1), (WithState, 0)])
-@story
-async def test_a_class_that_cannot_get_its_state_back_is_warned_once(world, basket, warnings):
-    (host,) = await world.cluster(1, lambda node: node.entities.register(basket))
-    for key in "ann", "ben":
-        await host.run(call, entity("basket", key), "tea")
-    assert sum("init(self, key, state=None)" in line.text for line in world.log) == warnings

@@ -185,6 +185,9 @@ class StateStore:
 
     def unavailable_reason(self, row: bytes) -> str:
         reason = (self._check and self._check.reason()) or self.store.obstacle(self.kind, row) + self._origin
+        return self.with_advice(reason)
+
+    def with_advice(self, reason: str) -> str:
         if self.embedded is not None and self.has_only_reminders:
             return f'reminders need a majority unless the kind is registered with on_partition="serve": {reason}'
         return reason

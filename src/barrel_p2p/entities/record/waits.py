@@ -12,6 +12,7 @@ from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.overload.estimator import InFlight
 from barrel_p2p.entities.record.store import RETRY_S, StateStore
 from barrel_p2p.errors import StateUnavailable
+from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.clock import Timers
 
 REPORT_INTERVAL_S: Final = 0.5  # A working store answers within milliseconds.
@@ -29,8 +30,10 @@ class Wait(Struct, eq=False):
     def __enter__(self) -> Wait:
         return self
 
-    def __exit__(self, error: object, *_: object) -> None:
+    def __exit__(self, _class: object, error: BaseException | None, _traceback: object) -> None:
         self._waits.remove(self, is_served=self.is_measured and error is None and self.reason is None)
+        if isinstance(error, StateUnavailable) and self._waits.states.has_only_reminders:
+            raise unavailable(self._waits.states.with_advice(str(error))) from None
 
 
 class StoreWaits:
@@ -45,7 +48,7 @@ class StoreWaits:
         self, states: StateStore, stalled: Callable[[dict[int, str]], None], failed: Callable[[Key, str], None]
     ) -> None:
         self._context = states.context
-        self._states = states
+        self.states = states
         self._stalled = stalled
         self._failed = failed
         # The waits are grouped by partition, because its keys have the same replicas.
@@ -89,7 +92,7 @@ class StoreWaits:
         late = self._context.now() - REPORT_INTERVAL_S / 2
         oldest = [next(iter(waits)) for waits in self._waiting.values()]
         reasons = {
-            wait.key.part: wait.reason or self._states.unavailable_reason(wait.key.row())
+            wait.key.part: wait.reason or self.states.unavailable_reason(wait.key.row())
             for wait in oldest
             if wait.reason is not None or wait.since <= late
         }

@@ -50,7 +50,6 @@ class KindStore:
         self._followed_id = 0
         self._followed_roster: Roster | None = None
         self._catching_up: asyncio.Task[None] | None = None
-        self._is_last_copy = False  # Only clients hold the states.
         self._stall: _Stall | None = None
         self.is_throwaway = False  # The test kit is about to delete the files of all hosts.
         self.driver = driver
@@ -97,7 +96,6 @@ class KindStore:
             self._begin_step(roster, voter_id)
         self.repair.follow()
         self.founding.check()
-        self._warn_of_last_copy()
         self._changed()
 
     def _begin_step(self, roster: Roster | None, voter_id: int) -> None:
@@ -130,21 +128,6 @@ class KindStore:
         """Whether no voter has a lasting disk."""
         roster = self.machine.roster
         return roster is not None and all(has_ephemeral_name(voter.name) for voter in roster.voters())
-
-    def _warn_of_last_copy(self) -> None:
-        """No new state is saved on clients alone. But the last other host may have left its states to them."""
-        name = self._context.name
-        if not self.has_saved or not has_ephemeral_name(name):
-            return
-        was_last_copy = self._is_last_copy
-        self._is_last_copy = self.has_only_clients and self.machine.is_voter()
-        if self._is_last_copy and not was_last_copy:
-            log.warning(
-                "the saved states of %r will be lost when %s stops, because only clients hold them, and a client has "
-                "no lasting disk. Register the kind on a Node with a data_dir, or set the option entity_store",
-                self.driver.kind,
-                name,
-            )
 
     async def close(self) -> None:
         self.founding.stop()
