@@ -205,15 +205,16 @@ class Global:
         >>> async with node.global_.trans((Atom("printer"), uuid4())):
         ...     await print_page()
 
-        The tasks of one process take turns. Blocks may nest, and a task that starts inside a block shares its lock if
-        it names the same requester. Only the outermost block frees the lock.
+        Callers with the same requester share the lock, but with ``self_pid()`` the tasks of the process take turns. A
+        task that starts inside a block, and names the same requester, shares that block's turn. Blocks may nest, and
+        the last one to end frees the lock.
         """
         if callable(nodes) and not isinstance(nodes, Iterable):
             advice = "call it inside `async with node.global_.trans(lock):`"
             raise TypeError(f"trans takes no function, unlike Erlang's global:trans: {advice}")
         chosen = checked_nodes(nodes)
         deadline = self._names.deadline
-        return Transaction(self._turns, lock, chosen, lambda: deadline(f"the lock of {lock[0]!r}", timeout))
+        return Transaction(self._turns, lock, chosen, lambda own: deadline(f"the lock of {lock[0]!r}", timeout, own))
 
 
 def _method(resolve: ResolveName | ResolveFunction) -> Any:

@@ -1,10 +1,11 @@
-"""The blocks of ``trans``. The tasks of one process take turns here, because the nodes can't tell them apart.
+"""The blocks of ``trans``. The nodes can't tell the tasks of one process apart, so the process does it here.
 
-A block that begins inside an open block of its lock is *nested* in it, whether it runs in the same task or in one that
-started there. Blocks with the same parent take turns, and so do the outermost blocks of a lock.
+Blocks whose requester is their process's own pid take turns, because that requester names no task. Any other requester
+is the program's choice of who shares the lock, as in OTP. A block that begins inside an open block of its lock shares
+that block's turn, whether it runs in the same task or in one that started there.
 
-Invariant: a block keeps its turn until it has ended and so have all blocks that are nested in it. The end of an
-outermost turn frees the lock. So a task that outlives the block which started it is never left without the lock.
+Invariant: a turn lasts until all blocks that share it have ended, and its end frees the lock. So a task that outlives
+the block which started it is never left without the lock.
 """
 
 from __future__ import annotations
@@ -24,33 +25,45 @@ from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid
 
 
-class _Queue(Struct):
-    """The blocks that take turns with each other. ``length`` counts those that wait, and the one that has the turn."""
+class _Claim(Struct):
+    """The blocks of one process that have or want one lock."""
 
-    order: asyncio.Lock = field(default_factory=asyncio.Lock)
-    length: int = 0
+    pid: Pid
+    lock: LockId
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    setting: asyncio.Lock = field(default_factory=asyncio.Lock)
+    blocks: int = 0
+    sharers: int = 0  # the blocks of the present turn
+    nodes: set[Atom] | None = field(default_factory=set)  # that the present turn has locked; None stands for all
+
+    def covers(self, nodes: list[Atom] | None) -> bool:
+        return self.nodes is None or (nodes is not None and self.nodes.issuperset(nodes))
+
+    def add(self, nodes: list[Atom] | None) -> None:
+        self.nodes = None if nodes is None or self.nodes is None else self.nodes.union(nodes)
 
 
 class _Block(Struct, eq=False):
-    pid: Pid
+    claim: _Claim
+    lock: LockId  # A nested block may name another requester than its claim.
     task: asyncio.Task[object] | None
-    lock: LockId  # that of the outermost block
-    parent: _Block | None
-    queue: _Queue  # in which it waits for its turn
-    nested: _Queue = field(default_factory=_Queue)
-    nodes: list[Atom] | None = field(default_factory=list)  # to free, of an outermost block; None stands for all
-    has_turn: bool = False
+    awaits_turn: bool
     is_open: bool = True
-
-    @property
-    def outermost(self) -> _Block:
-        return self if self.parent is None else self.parent.outermost
 
     def encloses(self, pid: Pid, lock: LockId) -> bool:
         """Another requester waits, as in OTP. But the block's own task would wait for itself."""
-        if pid != self.pid or term_key(lock[0]) != term_key(self.lock[0]):
+        if not self.is_open or pid != self.claim.pid or term_key(lock[0]) != term_key(self.lock[0]):
             return False
         return self.task is asyncio.current_task() or term_key(lock[1]) == term_key(self.lock[1])
+
+    def obstacles(self) -> list[str]:
+        """For the text of a timeout."""
+        if not self.awaits_turn:
+            return []
+        return [
+            f"another task of this process, {self.claim.pid}, has the turn, because both name that pid as the "
+            "requester. If its block waits for this task, start this task inside that block"
+        ]
 
 
 _AROUND: Final[ContextVar[tuple[_Block, ...]]] = ContextVar("barrel_p2p.trans", default=())  # the innermost last
@@ -59,47 +72,57 @@ _AROUND: Final[ContextVar[tuple[_Block, ...]]] = ContextVar("barrel_p2p.trans", 
 class Turns:
     def __init__(self, locks: UserLocks) -> None:
         self.locks = locks
-        self._queues: dict[tuple[Pid, Hashable], _Queue] = {}  # of outermost blocks, until the last one has ended
+        self._claims: dict[tuple[Pid, Hashable], _Claim] = {}  # until the last block has ended
 
-    async def enter(self, lock: LockId, nodes: list[Atom] | None) -> _Block:
+    def line_up(self, lock: LockId) -> _Block:
+        """Make a block, which must ``leave`` even if it fails to ``enter``."""
+        pid = self.locks.caller()
+        outer = next((block for block in reversed(_AROUND.get()) if block.encloses(pid, lock)), None)
+        claim = self._claims.setdefault((pid, term_key(lock)), _Claim(pid, lock)) if outer is None else outer.claim
+        block = _Block(claim, lock, asyncio.current_task(), awaits_turn=outer is None and lock[1] == pid)
+        claim.blocks += 1
+        if not block.awaits_turn:
+            claim.sharers += 1
+        return block
+
+    async def enter(self, block: _Block, nodes: list[Atom] | None) -> None:
         """Wait for the turn, and set the lock."""
-        around = tuple(block for block in _AROUND.get() if block.is_open)
-        block = self._line_up(lock, around)
-        try:
-            block.has_turn = await block.queue.order.acquire()
-            await self.locks.acquire(block.lock, nodes, None)
-        except BaseException:
-            self.leave(block)
-            raise
-        outermost = block.outermost
-        outermost.nodes = None if nodes is None or outermost.nodes is None else [*{*outermost.nodes, *nodes}]
-        _AROUND.set((*around, block))
-        return block
+        if block.awaits_turn:
+            await block.claim.turn.acquire()
+            block.awaits_turn = False
+            block.claim.sharers += 1
+        await self._set(block.claim, nodes)
+        _AROUND.set((*(outer for outer in _AROUND.get() if outer.is_open), block))
 
-    def _line_up(self, lock: LockId, around: tuple[_Block, ...]) -> _Block:
-        pid, task = self.locks.caller(), asyncio.current_task()
-        parent = next((block for block in reversed(around) if block.encloses(pid, lock)), None)
-        if parent is None:
-            block = _Block(pid, task, lock, None, self._queues.setdefault((pid, term_key(lock)), _Queue()))
-        else:
-            block = _Block(pid, task, parent.lock, parent, parent.nested)
-        block.queue.length += 1
-        return block
+    async def _set(self, claim: _Claim, nodes: list[Atom] | None) -> None:
+        """One block at a time locks further nodes, because a failed attempt would undo that of another block."""
+        async with claim.setting:
+            if not claim.covers(nodes):
+                await self.locks.acquire(claim.lock, nodes, None)
+                claim.add(nodes)
+                return
+        await self.locks.acquire(claim.lock, nodes, None)  # The lock may have ended with a connection.
 
     def leave(self, block: _Block) -> dict[Atom, Request]:
         """End a block without waiting. Return the requests that free the lock, if that has happened."""
+        claim = block.claim
         block.is_open = False
         block.task = None  # The task's context has the block, and that cycle would wait for the garbage collector.
-        if block.nested.length:
+        claim.blocks -= 1
+        if not claim.blocks:
+            del self._claims[claim.pid, term_key(claim.lock)]
+        if block.awaits_turn:
             return {}
-        if block.has_turn:
-            block.queue.order.release()
-        block.queue.length -= 1
-        if block.parent is not None:
-            return {} if block.parent.is_open else self.leave(block.parent)
-        if not block.queue.length:
-            del self._queues[block.pid, term_key(block.lock)]
-        return {} if block.nodes == [] else self.locks.release(block.lock, block.nodes)
+        claim.sharers -= 1
+        return {} if claim.sharers else self._end_turn(claim)
+
+    def _end_turn(self, claim: _Claim) -> dict[Atom, Request]:
+        if claim.turn.locked():
+            claim.turn.release()
+        nodes, claim.nodes = claim.nodes, set()
+        if nodes is None:
+            return self.locks.release(claim.lock, None)
+        return self.locks.release(claim.lock, [*nodes]) if nodes else {}
 
 
 class Transaction(Struct, frozen=True):
@@ -108,13 +131,19 @@ class Transaction(Struct, frozen=True):
     turns: Turns
     lock: LockId
     nodes: list[Atom] | None
-    deadline: Callable[[], AbstractAsyncContextManager[None]]
+    deadline: Callable[[Callable[[], list[str]]], AbstractAsyncContextManager[None]]
     blocks: list[_Block] = field(default_factory=list)
 
     async def __aenter__(self) -> None:
         check_lock(self.lock)
-        async with self.deadline():
-            self.blocks.append(await self.turns.enter(self.lock, self.nodes))
+        block = self.turns.line_up(self.lock)
+        try:
+            async with self.deadline(block.obstacles):
+                await self.turns.enter(block, self.nodes)
+        except BaseException:
+            self.turns.leave(block)
+            raise
+        self.blocks.append(block)
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         # An exit stack may end a block in another task than the one that began it.

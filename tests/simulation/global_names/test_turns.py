@@ -38,7 +38,7 @@ class Account:
 
 
 @story
-async def test_concurrent_deposits_add_up_also_inside_a_block_and_with_one_object(world):
+async def test_concurrent_deposits_add_up_also_with_one_object(world):
     host, other = await world.cluster(2)
 
     async def work():
@@ -47,13 +47,71 @@ async def test_concurrent_deposits_add_up_also_inside_a_block_and_with_one_objec
         shared = account.lock()
         await asyncio.gather(*(account.deposit(shared) for _ in range(10)))
         async with account.lock():
-            await asyncio.gather(*(account.deposit() for _ in range(10)))
             await asyncio.wait_for(account.deposit(), 5)
             assert not await is_free(other)
         assert await is_free(other)
         return account.balance
 
-    assert await host.run(work) == 31
+    assert await host.run(work) == 21
+
+
+@story
+async def test_a_chosen_requester_shares_the_lock_until_its_last_block_ends(world):
+    host, other = await world.cluster(2)
+
+    async def work():
+        together, done = asyncio.Barrier(40), asyncio.Event()
+
+        async def read(number):
+            async with host.node.global_.trans(("balance", "readers")):
+                await together.wait()
+                if number == 20:
+                    await done.wait()
+
+        tasks = [asyncio.create_task(read(number)) for number in range(40)]
+        _, reading = await asyncio.wait(tasks, timeout=10)
+        assert len(reading) == 1 and not await is_free(other)
+        done.set()
+        await asyncio.gather(*tasks)
+        assert await is_free(other)
+
+    await host.run(work)
+
+
+@story
+async def test_tasks_that_start_inside_a_block_share_its_turn(world):
+    host, other = await world.cluster(2)
+
+    async def work():
+        account, together = Account(host.node), asyncio.Barrier(3)
+
+        async def meet(requester):
+            async with host.node.global_.trans(("balance", requester), timeout=5):
+                await together.wait()
+
+        async with account.lock(), host.node.global_.trans(("balance", "inner")):
+            await asyncio.gather(meet(self_pid()), meet(self_pid()), meet("inner"))
+            assert not await is_free(other)
+        assert await is_free(other)
+
+    await host.run(work)
+
+
+@story
+async def test_an_older_task_is_told_that_its_own_process_has_the_turn(world):
+    host, other = await world.cluster(2)
+
+    async def work():
+        account = Account(host.node)
+        older = asyncio.create_task(account.deposit(account.lock(timeout=1)))
+        async with account.lock():
+            with pytest.raises(CallTimeout, match=r"another task of this process.*start this task inside"):
+                await older
+            with pytest.raises(CallTimeout) as elsewhere:
+                await other.run(lambda: Account(other.node).lock(timeout=1).__aenter__())
+        assert "this process" not in str(elsewhere.value)
+
+    await host.run(work)
 
 
 @story
@@ -119,22 +177,24 @@ async def test_the_outermost_block_frees_all_nodes_in_whichever_task_it_ends(wor
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3))
-def test_all_blocks_that_run_together_enclose_each_other_whatever_is_cancelled(seed):
+def test_all_blocks_that_run_together_share_a_turn_whatever_is_cancelled(seed):
     rng, inside, overlaps, entries = Random(seed), [], [], []
 
     async def block(node, path):
+        turn = path[:1] if path[1] % 2 else path[:2]  # The odd blocks of a node share a requester.
+        lock = ("balance", node.name if path[1] % 2 else self_pid())
         with suppress(TimeoutError):
-            async with asyncio.timeout(rng.choice([None, rng.random()])), node.global_.trans(("balance", self_pid())):
-                overlaps.extend(other for other in inside if other != path[: len(other)])
+            async with asyncio.timeout(rng.choice([None, rng.random()])), node.global_.trans(lock):
+                overlaps.extend(other for other in inside if other != turn)
                 entries.append(path)
-                inside.append(path)
+                inside.append(turn)
                 try:
                     await asyncio.sleep(rng.random() / 10)
                     async with asyncio.TaskGroup() as tasks:
                         for number in range(rng.randrange(3) if len(path) < 4 else 0):
                             tasks.create_task(block(node, (*path, number)))
                 finally:
-                    inside.remove(path)
+                    inside.remove(turn)
 
     async def play(world):
         *hosts, observer = await world.cluster(3)

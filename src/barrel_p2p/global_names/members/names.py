@@ -28,7 +28,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import Any, Final
@@ -134,13 +134,15 @@ class MemberNames(PeerListener):
         return [node for node in dict.fromkeys(self._driver.machine.known + members) if node != self._context.name]
 
     @asynccontextmanager
-    async def deadline(self, what: str, timeout: float | None) -> AsyncIterator[None]:
+    async def deadline(
+        self, what: str, timeout: float | None, own_obstacles: Callable[[], list[str]] = list
+    ) -> AsyncIterator[None]:
         """Raise a ``CallTimeout`` that names the obstacles if the block takes longer than ``timeout`` seconds."""
         try:
             async with self._context.timeout(timeout):
                 yield
         except TimeoutError:
-            text = "; ".join([f"{what} could not be had within {timeout} s", *self.obstacles()])
+            text = "; ".join([f"{what} could not be had within {timeout} s", *own_obstacles(), *self.obstacles()])
             raise CallTimeout(TIMEOUT, text) from None
 
     def obstacles(self) -> list[str]:
