@@ -95,7 +95,7 @@ async def test_a_client_gets_things_only_while_it_has_a_member(world):
 
 
 @story
-async def test_a_client_without_contacts_needs_a_connection_for_global_and_a_join_for_elections(world):
+async def test_a_client_without_contacts_needs_a_connection(world):
     member = await world.start("member")
     client = await world.client()
 
@@ -111,9 +111,26 @@ async def test_a_client_without_contacts_needs_a_connection_for_global_and_a_joi
 
     assert await client.run(refused) == ALL
     await client.run(client.node.connect, member.name)
-    assert await client.run(refused) == ALL - {"lock", "name"}
-    await client.run(client.node.join, member.name)
     assert not await client.run(refused)
+
+
+@story
+async def test_a_client_that_has_only_connected_does_not_lead_beside_the_leader_of_the_cluster(world):
+    member = await world.start("member")
+    client = await world.client()
+
+    async def lead(node, priority):
+        node.election.lead("feed", priority, quorum=None)
+        await asyncio.Future()
+
+    await member.run(spawn, lead, member.node, 1)
+    await world.until(lambda: member.node.election.is_leader("feed"))
+    await client.run(client.node.connect, member.name)
+    await client.run(spawn, lead, client.node, 0)
+    await asyncio.sleep(10)
+    assert member.node.election.is_leader("feed") and not client.node.election.is_leader("feed")
+    await member.run(member.node.election.resign, "feed")
+    await world.until(lambda: client.node.election.is_leader("feed"))
 
 
 @story

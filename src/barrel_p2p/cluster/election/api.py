@@ -83,7 +83,7 @@ class Election:
             LockLost: The node has lost its quorum or has stopped. A running block is cancelled first.
             CallTimeout: The block has not run. The text says whether a holder or the quorum was the obstacle.
             NameTaken: This task has the lock already, or this node has called ``lead`` for the name.
-            NotConnected: This node is a client that has joined no cluster, and has no ``contact_nodes``.
+            NotConnected: This node is a client without contacts or connections.
             TypeError: ``quorum`` is missing.
             ValueError: An argument is wrong.
         """
@@ -115,7 +115,7 @@ class Election:
 
         Raises:
             NameTaken: This node has a candidate for the name already.
-            NotConnected: This node is a client that has joined no cluster, and has no ``contact_nodes``.
+            NotConnected: This node is a client without contacts or connections.
             TypeError: ``quorum`` is missing.
             ValueError: An argument is wrong.
         """

@@ -99,7 +99,7 @@ class ElectionService(NodeService):
 
     def start_candidacy(self, name: Any, process: Process, priority: int, quorum: int | None) -> None:
         key = self._unused_key(name)
-        self.attachment.require_prospect()
+        self.attachment.prepare_candidacy()
         is_withdrawn = quorum is None and not self.attachment.is_attached
         if quorum is None and not is_withdrawn:
             self._stand(name, process.pid, priority)

@@ -6,7 +6,9 @@ Without this, a node that only fails to join would grant itself whatever its clu
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import logging
+from collections.abc import Awaitable, Callable
+from contextvars import Context
 
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.connections import PeerListener
@@ -15,6 +17,9 @@ from barrel_p2p.errors import NotConnected
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.support.waiting import raise_next_turn, wait_until
+from barrel_p2p.term.types import Atom
+
+log = logging.getLogger("barrel_p2p.membership")
 
 
 class Attachment(PeerListener):
@@ -25,16 +30,26 @@ class Attachment(PeerListener):
 
     Args:
         is_ready: Whether the node has looked for its contacts, and may work.
+        join: Joins a cluster through a connected member.
 
     Attributes:
         on_change: Each is called when ``is_attached`` has changed.
     """
 
-    def __init__(self, kernel: Kernel, overlay: Overlay, membership: Membership, is_ready: Callable[[], bool]) -> None:
+    def __init__(
+        self,
+        kernel: Kernel,
+        overlay: Overlay,
+        membership: Membership,
+        is_ready: Callable[[], bool],
+        join: Callable[[Atom], Awaitable[None]],
+    ) -> None:
         self._kernel = kernel
         self._overlay = overlay
         self._membership = membership
         self._is_ready = is_ready
+        self._join = join
+        self._joining: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
         self._is_stopped = False
         self.is_attached = False
@@ -49,14 +64,13 @@ class Attachment(PeerListener):
     def stop(self) -> None:
         self._is_stopped = True
         self._changed.set()
+        if self._joining is not None:
+            self._joining.cancel()
 
     @property
     def can_ask(self) -> bool:
         """Whether a request for a lock or a name reaches a cluster. A client needs a connection, but needn't join."""
-        if not self._kernel.is_client:
-            return self.is_attached
-        table = self._membership.table
-        return any(not table.is_gone(table[channel.name]) for channel in self._channels_to_members())
+        return bool(self._connected_members()) if self._kernel.is_client else self.is_attached
 
     @property
     def is_seeking(self) -> bool:
@@ -72,10 +86,25 @@ class Attachment(PeerListener):
             await raise_next_turn(NotConnected(f"{self._kernel.name} has stopped before it has found its cluster"))
         await raise_next_turn(self._no_cluster())
 
-    def require_prospect(self) -> None:
-        """Raise NotConnected for a client that isn't attached, and won't be by itself."""
-        if self._is_adrift and not self.is_attached and not self._is_stopped:
+    def prepare_candidacy(self) -> None:
+        """Let a client that has only connected join, because no member would hear of its candidate.
+
+        Raises:
+            NotConnected: This node is a client without contacts or connections.
+        """
+        if not self._is_adrift or self.is_attached or self._is_stopped:
+            return
+        members = self._connected_members()
+        if not members:
             raise self._no_cluster()
+        if self._joining is None or self._joining.done():
+            self._joining = self._kernel.runtime.loop.create_task(self._join_through(members[0]), context=Context())
+
+    async def _join_through(self, member: Atom) -> None:
+        try:
+            await self._join(member)
+        except NotConnected as error:
+            log.warning("%s can't be elected until it joins a cluster: %s", self._kernel.name, error)
 
     def obstacles(self) -> list[str]:
         """For the text of a timeout. A member's readiness has its own reasons."""
@@ -90,6 +119,10 @@ class Attachment(PeerListener):
             f"{self._kernel.name} is a client in no cluster, so nothing would keep others from the same lock, name or "
             "leadership: give it contact_nodes"
         )
+
+    def _connected_members(self) -> list[Atom]:
+        table = self._membership.table
+        return [channel.name for channel in self._channels_to_members() if not table.is_gone(table[channel.name])]
 
     def _channels_to_members(self) -> list[Channel]:
         return [channel for channel in self._kernel.channels.values() if keeps_locks(channel)]

@@ -55,7 +55,7 @@ class JoiningService(Driver, PeerListener, NodeService):
         self._membership = membership
         self.redials = Redials(kernel, overlay, membership)
         self.isolation = ClientIsolation(kernel, overlay, SETTLE_S)
-        self.attachment = Attachment(kernel, overlay, membership, lambda: self.ready)
+        self.attachment = Attachment(kernel, overlay, membership, lambda: self.ready, self.join)
         self._file = MembersFile(kernel.disk)
         self._remembered = self._file.load() if is_seed(kernel.name, contacts) else Remembered()
         self._to_save: tuple[events.FormerMember, ...] = ()
