@@ -4,6 +4,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from barrel_p2p.auth.user_secret import user_directory
 from harness.net.switch import Switch
 from upgrade.releases import TODAY
 from upgrade.running import Program, addresses
@@ -61,6 +62,21 @@ def test_the_steps_of_the_manual_also_suit_clients_and_nodes_that_have_never_met
             cluster.restart(TODAY, name, cluster_secret=SECRET)
         assert [cluster.running[name].ask("pins") for name in peers] == [[]] * len(peers)
         assert_strangers_stay_out(cluster, last_release)
+
+
+@pytest.mark.parametrize("has_secret", [False, True])
+def test_a_node_goes_back_with_the_secret_that_it_got(has_secret, tmp_path, last_release):
+    ann, ben, cem = peers = addresses([f"{name}@127.0.0.1" for name in ("ann", "ben", "cem")])
+    upgraded, back = {}, {"cluster_secret_file": str(user_directory() / "cluster-secret")}
+    if has_secret:
+        back = {"cluster_secret": SECRET, "cookie": "barrel_p2p"}
+        upgraded = {**back, "trust_mode": "tofu"}
+    with Cluster(tmp_path, peers, {}) as cluster:
+        for name in (ann, ben, cem):
+            cluster.restart(last_release, name)
+        for release, options in ((TODAY, upgraded), (last_release, back)):
+            for name in (ann, ben):
+                cluster.restart(release, name, **options)
 
 
 def assert_strangers_stay_out(cluster, release):

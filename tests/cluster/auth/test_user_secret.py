@@ -122,6 +122,24 @@ def test_options_that_rest_on_a_cookie_need_one(options):
     assert Node(SHOP, cookie="barrel_p2p", **options).options.trust_mode == "tofu"
 
 
+async def test_strict_mode_rests_on_pins_and_not_on_the_users_secret():
+    async with Node(SHOP, trust_mode="strict") as shop, Node(WEB) as web:
+        await refuse_each_other(shop, web)
+        shop.keys.pin(web.name, web.keys.public_key)
+        web.keys.pin(shop.name, shop.keys.public_key)
+        await web.connect(shop.name)
+
+
+async def test_the_key_changes_as_the_error_of_a_rotation_says(secret_file):
+    async with Node(SHOP) as shop:
+        old = shop.keys.public_key
+        with pytest.raises(ConfigError, match=r"given no secret.*delete barrel-p2p/cluster-secret"):
+            await shop.rotate_identity()
+    secret_file.unlink()
+    async with Node(SHOP) as shop:
+        assert shop.keys.public_key != old
+
+
 async def test_pins_of_earlier_experiments_are_no_obstacle():
     async with Node(SHOP, cookie="old") as shop, Node(WEB, cookie="old", data_dir="lost") as web:
         assert await shop.ping(WEB)

@@ -105,8 +105,15 @@ class QuicCarrier(Carrier):
 
     def rotate_identity(self) -> None:
         """Take a new key for the connections to come. Raises ConfigError if the disk refuses: the old one stays."""
+        if self._options.uses_user_secret:
+            raise ConfigError(
+                "this node was given no secret, so its key follows from its user's random one. To replace that, stop "
+                "the user's nodes, and delete barrel-p2p/cluster-secret in ~/.local/share or XDG_DATA_HOME. "
+                "For a key that can be rotated, set a cookie",
+                "cookie",
+            )
         if self._secret is not None:
-            text = "the key of this node follows from its cluster_secret, or from that of its user: change the secret"
+            text = "the key of this node follows from its cluster_secret: change the secret"
             raise ConfigError(text, "cluster_secret")
         own = self._own_identity = self._store.rotate(self._name)
         auth = replace(self._settings.auth, sign=own.sign, public_key=own.public_key, chain=self._store.chain(own))
