@@ -36,6 +36,7 @@ BREAKS = (
             "simulation/process/test_lifespan.py::test_the_cleanup_comes_last_and_before_the_caller_learns_of_the_end[shutdown",
         ),
     ),
+    Break("`global_.trans` with the requester"),
     Break("`await node.maps.aopen(name)`"),
     # Nodes and their options
     Break("a node without a secret, whose name"),
