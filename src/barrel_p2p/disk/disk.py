@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from concurrent.futures import Future
 from pathlib import Path
-from typing import Protocol
+from typing import Final, Protocol
 
 from barrel_p2p.disk.checkpoints import Checkpoints
 from barrel_p2p.disk.directory import LOCK_FILE
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.names import exists_in_any_case, name_clash, refusal, require_distinct, taken_for
+from barrel_p2p.disk.presence import Presence
 from barrel_p2p.disk.store import Store, delete_files, files_set_aside
 from barrel_p2p.disk.worker import LocalWorker, Worker
 from barrel_p2p.support.executors import OrderedExecutor
 from barrel_p2p.support.threads import make_way
+
+WATCH_S: Final = 1.0  # between two looks whether the open files are still there
 
 
 class Disk(Protocol):
@@ -49,6 +53,9 @@ class Disk(Protocol):
     def worker(self) -> Worker:
         """Return a new worker. A store that a worker has opened belongs to that worker."""
 
+    def watch(self, changed: Callable[[str | None], None]) -> None:
+        """Refuse all writes while a file is gone, until ``close``. ``changed`` gets the reason, and None at its end."""
+
     def close(self) -> None:
         """Release the disk. All stores are closed."""
 
@@ -59,13 +66,16 @@ class LocalDisk:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._checkpoints = Checkpoints()
+        self._presence = Presence()
+        self._presence.add(directory / LOCK_FILE)
+        self._next_look: asyncio.TimerHandle | None = None
         self._flusher = OrderedExecutor("barrel_p2p-flush")
         self._flushes: dict[Path, Future[None]] = {}  # the latest of each store
         self._announced: dict[str, str] = {}  # the names that ``refuse_later`` has passed, by their lower case
 
     def open(self, name: str, kind: Format) -> Store:
         require_distinct(self._directory / name)
-        return Store.open(self._directory / name, kind, self._checkpoints)
+        return Store.open(self._directory / name, kind, self._checkpoints, self._presence)
 
     def refuse_later(self, name: str, kind: Format) -> None:
         path = self._directory / name
@@ -105,5 +115,17 @@ class LocalDisk:
     def worker(self) -> Worker:
         return LocalWorker()
 
+    def watch(self, changed: Callable[[str | None], None]) -> None:
+        self._next_look = asyncio.get_running_loop().call_later(WATCH_S, self._look, changed)
+
+    def _look(self, changed: Callable[[str | None], None]) -> None:
+        self.watch(changed)
+        before = self._presence.loss
+        self._presence.check()
+        if self._presence.loss != before:
+            changed(self._presence.loss)
+
     def close(self) -> None:
+        if self._next_look is not None:
+            self._next_look.cancel()
         self._checkpoints.stop()

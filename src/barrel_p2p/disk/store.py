@@ -27,6 +27,7 @@ from barrel_p2p.disk.checkpoints import Checkpoints
 from barrel_p2p.disk.database import BEGIN, COMMIT, Code, Database, SqlError, Statement
 from barrel_p2p.disk.files import flush_path, make_directory, remedy, stamped, unusable
 from barrel_p2p.disk.formats import Format
+from barrel_p2p.disk.presence import Presence
 from barrel_p2p.errors import ConfigError, StoreError
 from barrel_p2p.support.platform import filesystem
 from barrel_p2p.support.platform.forks import keep_from_children
@@ -77,6 +78,7 @@ class Store:
         self._kind = kind
         self._database = database
         self._checkpoints = checkpoints
+        self._presence = Presence()
         self._locks: list[int] = []
         keep_from_children(self)
         self._unsaved = 0  # bytes written since the last checkpoint
@@ -92,12 +94,22 @@ class Store:
                 raise ConfigError(text) from None
 
     @classmethod
-    def open(cls, path: Path, kind: Format, checkpoints: Checkpoints) -> Store:
+    def open(cls, path: Path, kind: Format, checkpoints: Checkpoints, presence: Presence | None = None) -> Store:
         """Open or create a file. A damaged file is first renamed to ``<name>.corrupt-<time>``.
 
         Raises:
             ConfigError: The file can't be read or written, or a newer version of barrel_p2p made it.
         """
+        presence = presence or Presence()
+        if presence.loss is not None:  # A new file would pass for the lost one.
+            raise ConfigError(f"could not open {path}: {presence.loss}")
+        store = cls._open_or_replace(path, kind, checkpoints)
+        store._presence = presence
+        presence.add(path)
+        return store
+
+    @classmethod
+    def _open_or_replace(cls, path: Path, kind: Format, checkpoints: Checkpoints) -> Store:
         make_directory(path.parent)
         kind.refuse_later(path)
         try:
@@ -189,6 +201,7 @@ class Store:
         Raises:
             StoreError: Nothing was written, for instance because the disk is full.
         """
+        self._require_presence()
         listed = _with_checksums(rows)
         changes = _changes(listed, delete, notes)
         try:
@@ -228,6 +241,8 @@ class Store:
         Raises:
             StoreError: A statement failed.
         """
+        if writes:
+            self._require_presence()
         try:
             yield self._database
         except SqlError as error:
@@ -279,6 +294,10 @@ class Store:
         names = [name.decode(errors="replace") for (name,) in rows]  # A damaged file may have any bytes.
         return [name for name in names if name.startswith(prefix)]
 
+    def _require_presence(self) -> None:
+        if self._presence.loss is not None:
+            raise StoreError(f"could not write {self.path}: {self._presence.loss}")
+
     def _failed(self, attempt: str, error: SqlError) -> StoreError:
         return StoreError(f"could not {attempt} {self.path}: {error}", corrupt=_corrupt(error))
 
@@ -295,7 +314,7 @@ class Store:
         with contextlib.suppress(StoreError):
             self.close()
         set_aside(self.path, error)
-        return Store.open(self.path, self._kind, self._checkpoints)
+        return Store.open(self.path, self._kind, self._checkpoints, self._presence)
 
     def close(self) -> None:
         """Write all data to the disk and close the file.
@@ -303,6 +322,7 @@ class Store:
         Raises:
             StoreError: Writing failed. The file is closed anyway.
         """
+        self._presence.remove(self.path)
         self._checkpoints.drop(self.path)
         try:
             self._database.execute("PRAGMA synchronous = FULL")

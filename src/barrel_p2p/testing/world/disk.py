@@ -178,6 +178,9 @@ class SimulatedDisk(Checkpoints):
     def worker(self) -> Worker:
         return _Worker(self._drive)
 
+    def watch(self, changed: Callable[[str | None], None]) -> None:
+        pass  # A drive loses no file while its node runs.
+
     def close(self) -> None:
         pass
 
