@@ -13,6 +13,7 @@ from barrel_p2p.disk.directory import LOCK_FILE
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.names import exists_in_any_case, name_clash, refusal, require_distinct, taken_for
 from barrel_p2p.disk.presence import Presence
+from barrel_p2p.disk.reserve import Reserve
 from barrel_p2p.disk.store import Store, delete_files, files_set_aside
 from barrel_p2p.disk.worker import LocalWorker, Worker
 from barrel_p2p.support.executors import OrderedExecutor
@@ -29,6 +30,9 @@ class Disk(Protocol):
 
     def open(self, name: str, kind: Format) -> Store:
         """Open or create a store. Raises as ``Store.open`` does."""
+
+    def keep_reserve(self, store: Store) -> None:
+        """Give a store that stays open the means to recover from a full disk, see ``reserve``."""
 
     def refuse_later(self, name: str, kind: Format) -> None:
         """Raise ConfigError if a later release made the store. This doesn't create it."""
@@ -66,6 +70,7 @@ class LocalDisk:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._checkpoints = Checkpoints()
+        self._reserve = Reserve(directory)
         self._presence = Presence()
         self._presence.add(directory / LOCK_FILE)
         self._next_look: asyncio.TimerHandle | None = None
@@ -76,6 +81,10 @@ class LocalDisk:
     def open(self, name: str, kind: Format) -> Store:
         require_distinct(self._directory / name)
         return Store.open(self._directory / name, kind, self._checkpoints, self._presence)
+
+    def keep_reserve(self, store: Store) -> None:
+        self._reserve.take()
+        store.reserve = self._reserve
 
     def refuse_later(self, name: str, kind: Format) -> None:
         path = self._directory / name
@@ -129,3 +138,4 @@ class LocalDisk:
         if self._next_look is not None:
             self._next_look.cancel()
         self._checkpoints.stop()
+        self._reserve.close()

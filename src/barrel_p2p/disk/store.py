@@ -24,10 +24,11 @@ from zlib import crc32
 from msgspec import Struct
 
 from barrel_p2p.disk.checkpoints import Checkpoints
-from barrel_p2p.disk.database import BEGIN, COMMIT, Code, Database, SqlError, Statement
+from barrel_p2p.disk.database import BEGIN, BUSY_SECONDS, COMMIT, Code, Database, SqlError, Statement
 from barrel_p2p.disk.files import flush_path, make_directory, remedy, stamped, unusable
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.presence import Presence
+from barrel_p2p.disk.reserve import Reserve
 from barrel_p2p.errors import ConfigError, StoreError
 from barrel_p2p.support.platform import filesystem
 from barrel_p2p.support.platform.forks import keep_from_children
@@ -37,6 +38,7 @@ from barrel_p2p.support.platform.sqlite_locks import lock_in_use
 log = logging.getLogger("barrel_p2p.disk")
 
 CHECKPOINT_BYTES: Final = 4 << 20  # written since the last checkpoint; also SQLite's default
+MAX_PAGES: Final = 0xFFFF_FFFE  # SQLite's default limit of a file
 
 _TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS rows (id BLOB PRIMARY KEY, data BLOB NOT NULL, sum INTEGER NOT NULL) WITHOUT ROWID",
@@ -79,6 +81,9 @@ class Store:
         self._database = database
         self._checkpoints = checkpoints
         self._presence = Presence()
+        self.reserve: Reserve | None = None
+        self._max_pages = MAX_PAGES
+        self._pages_when_short: int | None = None  # the size of the file when ``ration`` began to limit it
         self._locks: list[int] = []
         keep_from_children(self)
         self._unsaved = 0  # bytes written since the last checkpoint
@@ -195,8 +200,11 @@ class Store:
             )
         return data
 
-    def write(self, rows: Rows, *, delete: Collection[bytes] = (), notes: Notes = ()) -> None:
+    def write(self, rows: Rows, *, delete: Collection[bytes] = (), notes: Notes = (), adds: bool = True) -> None:
         """Write some rows, delete others and set notes, in one transaction. The value None deletes a note.
+
+        Args:
+            adds: False if the rows only mark data as removed, so that they may use the reserve.
 
         Raises:
             StoreError: Nothing was written, for instance because the disk is full.
@@ -204,14 +212,26 @@ class Store:
         self._require_presence()
         listed = _with_checksums(rows)
         changes = _changes(listed, delete, notes)
+        script = changes if len(listed) == len(changes) == 1 else [BEGIN, *changes, COMMIT]
         try:
-            self._database.run(changes if len(listed) == len(changes) == 1 else [BEGIN, *changes, COMMIT])
+            self._run_within_room(script, adds=adds and bool(listed))
         except SqlError as error:
             raise self._failed("write", error) from None
         self._unsaved += 4096 * (1 + len(listed)) + sum(len(data) for _, data, _ in listed)
         if self._unsaved >= CHECKPOINT_BYTES:
             self._unsaved = 0
             self._checkpoints.ask(self.path)
+
+    def _run_within_room(self, script: Sequence[Statement], *, adds: bool) -> None:
+        if self.is_rationed:
+            self.ration(adds=adds)
+        try:
+            self._database.run(script)
+        except SqlError as error:
+            if error.code != Code.FULL or not self.make_room():
+                raise
+            self.ration(adds=adds)
+            self._database.run(script)
 
     def migrate(self, steps: Iterable[Step]) -> Iterator[None]:
         """Bring the file to the present layout and version. This yields after each step, so that other work can run.
@@ -246,8 +266,7 @@ class Store:
         try:
             yield self._database
         except SqlError as error:
-            failure = self._failed("write" if writes else "read", error)
-            raise (failure if failure.corrupt else StoreError(f"{failure}; {_remedy(error)}")) from None
+            raise self._failed("write" if writes else "read", error) from None
 
     def flush_each_write(self) -> None:
         """Let each commit wait for the disk, and make the checkpoints too. Only for a store of a worker."""
@@ -276,7 +295,8 @@ class Store:
     def limit(self, size: int) -> None:
         """Refuse writes that would make the file larger than ``size`` bytes."""
         (page,) = self._database.execute("PRAGMA page_size")[0]
-        self._database.execute(f"PRAGMA max_page_count = {size // page}")
+        self._max_pages = size // page
+        self._database.execute(f"PRAGMA max_page_count = {self._max_pages}")
 
     def sync(self) -> None:
         """Wait for the disk, so that a power failure undoes none of the writes so far. Any thread may call this."""
@@ -299,7 +319,57 @@ class Store:
             raise StoreError(f"could not write {self.path}: {self._presence.loss}")
 
     def _failed(self, attempt: str, error: SqlError) -> StoreError:
-        return StoreError(f"could not {attempt} {self.path}: {error}", corrupt=_corrupt(error))
+        text = f"could not {attempt} {self.path}: {error}"
+        if _corrupt(error):
+            return StoreError(text, corrupt=True)
+        failure = StoreError(f"{text}; {_remedy(error)}")
+        if error.code == Code.FULL:
+            failure.errno = errno.ENOSPC
+        return failure
+
+    # --- a full disk --------------------------------------------------------------------------------------------------
+
+    @property
+    def is_rationed(self) -> bool:
+        """Whether each transaction that writes needs ``ration`` first."""
+        return self._pages_when_short is not None or (self.reserve is not None and self.reserve.is_short)
+
+    def make_room(self) -> bool:
+        """Spend the reserve, and empty the log. This waits for the disk. Return whether to try a write again."""
+        if self.reserve is None:
+            return False
+        self.reserve.spend()
+        self._empty_log()
+        return True
+
+    def ration(self, *, adds: bool) -> None:
+        """Limit the next transaction while the node is short of space, so that the reserve lasts for deletions.
+
+        A transaction that ``adds`` data gets only the free pages of the file. Any other may grow it a little.
+        """
+        reserve = self.reserve
+        assert reserve is not None
+        with contextlib.suppress(OSError):
+            if Path(f"{self.path}-wal").stat().st_size > reserve.part:
+                self._empty_log()
+        reserve.take()
+        with contextlib.suppress(SqlError):  # The transaction meets the same error, and reports it.
+            allowed = self._max_pages
+            if reserve.is_short:
+                (pages,) = self._database.execute("PRAGMA page_count")[0]
+                self._pages_when_short = self._pages_when_short or pages
+                allowed = min(allowed, pages if adds else self._pages_when_short + reserve.part // 4096)
+            self._database.execute(f"PRAGMA max_page_count = {allowed}")
+            if not reserve.is_short:
+                self._pages_when_short = None
+
+    def _empty_log(self) -> None:
+        """It doesn't wait for a reader, such as a backup."""
+        self._checkpoints.drop(self.path)
+        self._database.execute("PRAGMA busy_timeout = 0")
+        with contextlib.suppress(SqlError):
+            self._database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        self._database.execute(f"PRAGMA busy_timeout = {round(BUSY_SECONDS * 1000)}")
 
     # --- life ---------------------------------------------------------------------------------------------------------
 
@@ -314,7 +384,9 @@ class Store:
         with contextlib.suppress(StoreError):
             self.close()
         set_aside(self.path, error)
-        return Store.open(self.path, self._kind, self._checkpoints, self._presence)
+        store = Store.open(self.path, self._kind, self._checkpoints, self._presence)
+        store.reserve = self.reserve
+        return store
 
     def close(self) -> None:
         """Write all data to the disk and close the file.

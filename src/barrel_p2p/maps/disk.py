@@ -62,6 +62,7 @@ class MapFile:
         self._state = state
         self._codec = context.codec
         self._store = context.disk.open(name, kind)
+        context.disk.keep_reserve(self._store)
         self._vector = VectorNotes(context, state, self._store)
         self._unwritten: dict[bytes, Any] = {}  # keys by row, of what the disk refused
         self._batch: dict[bytes, Any] | None = None  # likewise, of what ``batch`` will write
@@ -153,10 +154,10 @@ class MapFile:
     def _behind_note(self) -> tuple[str, bytes | None]:
         return BEHIND_NOTE, b"true" if self.is_behind else None
 
-    def _write(self, rows: Rows, *, delete: Collection[bytes] = (), notes: Notes = ()) -> None:
+    def _write(self, rows: Rows, *, delete: Collection[bytes] = (), notes: Notes = (), adds: bool = True) -> None:
         """Write to the store. A file that turns out to be damaged is replaced."""
         try:
-            self._store.write(rows, delete=delete, notes=notes)
+            self._store.write(rows, delete=delete, notes=notes, adds=adds)
         except StoreError as error:
             if not error.corrupt:
                 raise
@@ -175,7 +176,7 @@ class MapFile:
             self._batch[key_bytes(entry.index)] = entry.key
             return
         row = self._row(entry)
-        self._write([row])
+        self._write([row], adds=entry.live)
         self._unwritten.pop(row[0], None)
 
     @property
@@ -228,7 +229,7 @@ class MapFile:
         if gone:
             self._write_with_vector(rows, delete=gone)
         else:
-            self._write(rows)
+            self._write(rows, adds=any(entry is not None and entry.live for entry in entries.values()))
 
     def _write_with_vector(self, rows: Rows, *, delete: Collection[bytes] = ()) -> None:
         if self._unwritten:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -18,7 +19,7 @@ from barrel_p2p.disk.store import Store, set_note
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, StoreError
 from barrel_p2p.storage.embedded import schema
-from barrel_p2p.storage.embedded.orders import READS, Order
+from barrel_p2p.storage.embedded.orders import READS, Order, adds_data
 from barrel_p2p.storage.embedded.roster import events
 from barrel_p2p.storage.embedded.roster.events import DiskEvent
 from barrel_p2p.storage.embedded.roster.forks import Outdated
@@ -63,6 +64,25 @@ class _Queue(Struct):
         for caller in self.callers:
             caller.done(replies[start : start + caller.count])
             start += caller.count
+
+    def split_off_saves(self) -> tuple[_Queue, _Queue]:
+        """Return the saves and the other orders. Saves come from the network, so they have no place in the order."""
+        saves, others = _Queue(), _Queue()
+        places: tuple[list[int], list[int]] = [], []
+        replies: dict[int, Reply] = {}
+
+        def collect(own: list[int], given: Sequence[Reply]) -> None:
+            replies.update(zip(own, given, strict=True))
+            if len(replies) == len(self.orders):
+                self.answer([replies[place] for place in range(len(replies))])
+
+        for place, order in enumerate(self.orders):
+            places[not _is_save(order)].append(place)
+        for part, own in zip((saves, others), places, strict=True):
+            part.orders = [self.orders[place] for place in own]
+            part.size = sum(map(_size, part.orders))
+            part.callers = [_Caller(len(own), partial(collect, own))] if own else []
+        return saves, others
 
 
 class _Outcome(Struct):
@@ -173,7 +193,7 @@ class StateFile:
         try:
             while self._is_due:
                 self._is_due = False
-                await self._transact(self._record, self._take_queue())
+                await self._transact(self._record, self._next_queue())
         finally:
             self._busy = None
             self._running = None
@@ -211,6 +231,16 @@ class StateFile:
         self._report(None, _Outcome([], error))
         for caller in waiting:
             caller.done([failed("its disk is too slow")] * caller.count)
+
+    def _next_queue(self) -> _Queue:
+        """On a full disk, saves get a transaction of their own. Else their failure would fail each deletion too."""
+        queue = self._take_queue()
+        if self._store is None or not self._store.is_rationed or len(set(map(_is_save, queue.orders))) < 2:
+            return queue
+        saves, others = queue.split_off_saves()
+        first, self._queue = (saves, others) if _is_save(queue.orders[0]) else (others, saves)
+        self._is_due = True
+        return first
 
     def _take_queue(self) -> _Queue:
         taken = self._queue
@@ -299,10 +329,7 @@ class StateFile:
                 loaded = await self._worker.run(self._open)
                 if self._was_open:
                     return _Outcome([failed("its file was damaged")] * len(orders), loaded=loaded)
-            assert self._store is not None
-            with self._store.database(writes=writes) as database:
-                batch = Batch(partial(self._worker.execute, database), self._floor)
-                replies = await batch.perform(orders, *notes)
+            batch, replies = await self._run_within_room(orders, notes, writes=writes)
             if outdated:
                 for serial in outdated:
                     del self._outdated[serial]
@@ -315,6 +342,29 @@ class StateFile:
         except (StoreError, ConfigError) as error:
             replies = await self._only_read(orders, failed(str(error)))
             return _Outcome(replies, error, loaded=loaded)
+
+    async def _run_within_room(
+        self, orders: Sequence[Order], notes: Sequence[Statement], *, writes: bool
+    ) -> tuple[Batch, list[Reply]]:
+        """The log may be what fills the disk, so a transaction gets a second attempt."""
+        store = self._store
+        assert store is not None
+        try:
+            return await self._run(store, orders, notes, writes=writes)
+        except StoreError as error:
+            if error.errno != errno.ENOSPC or store.reserve is None:
+                raise
+        await self._worker.run(store.make_room)
+        return await self._run(store, orders, notes, writes=writes)
+
+    async def _run(
+        self, store: Store, orders: Sequence[Order], notes: Sequence[Statement], *, writes: bool
+    ) -> tuple[Batch, list[Reply]]:
+        if writes and store.is_rationed:
+            await self._worker.run(partial(store.ration, adds=any(map(adds_data, orders))))
+        with store.database(writes=writes) as database:
+            batch = Batch(partial(self._worker.execute, database), self._floor)
+            return batch, await batch.perform(orders, *notes)
 
     async def _only_read(self, orders: Sequence[Order], failure: Reply) -> list[Reply]:
         """A full disk can still be read. Copies have to wait, because the record may not be on the disk."""
@@ -354,6 +404,7 @@ class StateFile:
                 raise
             store.begin_anew(error).close()
             return self._open()
+        self._disk.keep_reserve(store)
         self._store = store
         return events.Loaded(record, has_rows)
 
@@ -397,6 +448,10 @@ def _statements(record: events.Persist, outdated: Iterable[Outdated]) -> list[St
 
 def _writes(record: events.Persist | None, orders: Sequence[Order]) -> bool:
     return record is not None or not READS.issuperset(map(type, orders))
+
+
+def _is_save(order: Order) -> bool:
+    return isinstance(order, Write) and adds_data(order)
 
 
 def _is_corruption(error: Exception | None) -> TypeGuard[StoreError]:

@@ -7,7 +7,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from barrel_p2p.storage.embedded.wire import Check, Copy, Digest, Due, Get, List, Request, Row
+from barrel_p2p.storage.embedded.wire import Check, Copy, Digest, Due, Get, List, Request, Row, Write
 
 
 class Differ(Struct, frozen=True):
@@ -53,3 +53,10 @@ class DropParts(Struct, frozen=True):
 
 Order = Request | Differ | Compare | Merge | Restore | Doubt | FindEmpty | DropParts
 READS: Final = frozenset((Get, Check, List, Copy, Digest, Due, Differ, FindEmpty))
+
+
+def adds_data(order: Order) -> bool:
+    """Whether an order stores a state. A deletion needs only the other orders."""
+    if isinstance(order, Write):
+        return bool(order.data)
+    return isinstance(order, (Merge, Restore, Doubt)) and any(row.data for row in order.rows)

@@ -143,6 +143,9 @@ class SimulatedDisk(Checkpoints):
         except SqlError as error:
             raise ConfigError(f"could not open {name}: {error}") from None
 
+    def keep_reserve(self, store: Store) -> None:
+        pass  # A full drive has no room at all, as if another program had taken the reserve too.
+
     def refuse_later(self, name: str, kind: Format) -> None:
         if self._drive.unreadable and self.exists(name):
             raise ConfigError(f"could not read {name}: I/O error")

@@ -99,6 +99,14 @@ def flush(descriptor: int) -> None:
     os.fsync(descriptor)
 
 
+def allocate(descriptor: int, size: int) -> None:
+    """Let an empty file take ``size`` bytes of its disk. Raises OSError."""
+    if sys.platform == "linux":
+        os.posix_fallocate(descriptor, 0, size)
+    elif os.pwrite(descriptor, bytes(size), 0) < size:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
 def open_to_flush(path: Path) -> int:
     """Open a file or a directory for ``flush``."""
     return open_to_read(path)

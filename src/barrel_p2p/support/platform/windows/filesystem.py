@@ -101,6 +101,11 @@ def flush(descriptor: int) -> None:
         win32file.FlushFileBuffers(msvcrt.get_osfhandle(descriptor))
 
 
+def allocate(descriptor: int, size: int) -> None:
+    """Let an empty file take ``size`` bytes of its disk. A file of Windows has no holes. Raises OSError."""
+    os.ftruncate(descriptor, size)
+
+
 def open_to_flush(path: Path) -> int:
     """A flush needs write access, and only this flag opens a directory."""
     return _open(path, win32file.GENERIC_WRITE, win32file.OPEN_EXISTING, win32file.FILE_FLAG_BACKUP_SEMANTICS)
