@@ -182,31 +182,44 @@ class KeyStore:
         link = endorse(name, old=old.public_key, new=new.public_key, time=now, sign_old=old.sign, sign_new=new.sign)
         return (*self.chain(old, wall_ms=now), link)[-MAX_LINKS:]
 
-    def rotate(self, name: Atom | None = None, *, wall_ms: int | None = None) -> Identity:
+    def rotate(
+        self, name: Atom | None = None, *, wall_ms: int | None = None, in_use: Identity | None = None, chain: Chain = ()
+    ) -> Identity:
         """Replace the pair by a new one and keep the old one in ``backups/``. A crash leaves one of the two pairs.
 
         Args:
             name: The name of this node. With a name the old key endorses the new one, and barrel_p2p nodes on Python
                 that pinned the old key accept the new one. Without a name every peer refuses it until it unpins.
             wall_ms: The time of the endorsement, in ms since 1970. Default: now.
+            in_use: The pair of the running node. Peers know this one, so it is the old pair, whatever the disk has.
+            chain: The endorsements of ``in_use``, in case that the disk has lost them.
 
         Raises:
             ConfigError: As for ``load_or_create``. The old pair stays in use.
         """
-        old, new = self.load_or_create(), Identity.generate()
+        stored = self.load_or_create() if in_use is None or self._key.exists() else None
+        old, new = in_use or stored, Identity.generate()
+        assert old is not None
         now = clock.wall_ms() if wall_ms is None else wall_ms
-        chain = self.chain(old, wall_ms=now)
+        if stored is not None and stored.public_key == old.public_key:
+            chain = self.chain(old, wall_ms=now)
+        elif stored is not None:
+            self._back_up(stored)
         link = None
         if name is not None:
             link = endorse(name, old=old.public_key, new=new.public_key, time=now, sign_old=old.sign, sign_new=new.sign)
-        backup = make_backup_directory(self.directory)
-        write_atomic(backup / "node.key", old.seed)
-        write_atomic(backup / "node.pub", old.public_key)
+        backup = self._back_up(old)
         self._endorsements.append(chain, link)
         remove_file(self._pub)  # after a crash from here on, ``load_or_create`` makes it again from node.key
         self._write(new)
         _log.warning("identity changed from %s to %s; the old pair is in %s", old.fingerprint, new.fingerprint, backup)
         return new
+
+    def _back_up(self, identity: Identity) -> Path:
+        backup = make_backup_directory(self.directory)
+        write_atomic(backup / "node.key", identity.seed)
+        write_atomic(backup / "node.pub", identity.public_key)
+        return backup
 
     def _write(self, identity: Identity) -> None:
         write_atomic(self._key, identity.seed)

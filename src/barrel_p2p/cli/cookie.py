@@ -30,9 +30,14 @@ def run(arguments: argparse.Namespace) -> None:
     if arguments.file is None:
         print(cookie)
         return
+    path = Path(arguments.file)
     try:
-        handle = filesystem.create(Path(arguments.file))
+        handle = filesystem.create(path)
     except OSError as error:
-        raise Usage(f"can't create {arguments.file}: {error.strerror}") from None
-    with open(handle, "w") as file:
-        file.write(f"{cookie}\n")
+        raise Usage(f"can't create {path}: {error.strerror}") from None
+    try:
+        with open(handle, "w") as file:
+            file.write(f"{cookie}\n")
+    except OSError as error:
+        path.unlink(missing_ok=True)
+        raise Usage(f"can't write {path}: {error.strerror}") from None

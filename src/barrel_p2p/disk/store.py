@@ -108,7 +108,14 @@ class Store:
         presence = presence or Presence()
         if presence.loss is not None:  # A new file would pass for the lost one.
             raise ConfigError(f"could not open {path}: {presence.loss}")
-        store = cls._open_or_replace(path, kind, checkpoints)
+        is_new = not os.path.lexists(path)
+        try:
+            store = cls._open_or_replace(path, kind, checkpoints)
+        except ConfigError:
+            if is_new:  # Half a file would count as a store, which the next start must open.
+                with contextlib.suppress(OSError):
+                    delete_files(path)
+            raise
         store._presence = presence
         presence.add(path)
         return store

@@ -9,6 +9,7 @@ put their own files there: an EC or RSA key, and exactly one certificate.
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 import logging
 from dataclasses import dataclass, field
@@ -76,7 +77,7 @@ def load_or_create(directory: Path | str) -> Certificate:
     cert_pem, key_pem = read_file(directory / "node.crt", MAX_FILE), read_file(directory / "node.key", MAX_FILE)
     refuse_dangling_links(directory / "node.crt", directory / "node.key")
     if cert_pem is None and key_pem is None:
-        return _create(directory)
+        return _create_first(directory)
     if cert_pem is None or key_pem is None:
         there, gone = ("node.key", "node.crt") if cert_pem is None else ("node.crt", "node.key")
         raise ConfigError(
@@ -122,6 +123,17 @@ def rotate(directory: Path | str) -> Certificate:
     made = _create(directory)
     remove_file(directory / _MARK)
     return made
+
+
+def _create_first(directory: Path) -> Certificate:
+    """Half a pair would block the next start. A failure leaves no file, and a crash leaves the mark of a rotation."""
+    try:
+        return rotate(directory)
+    except ConfigError:
+        with contextlib.suppress(ConfigError):
+            for name in ("node.key", "node.crt", _MARK):
+                remove_file(directory / name)
+        raise
 
 
 def _create(directory: Path) -> Certificate:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -169,3 +170,18 @@ def test_a_pin_stays_when_the_disk_refuses(tmp_path: Path, monkeypatch: pytest.M
     with pytest.raises(ConfigError, match="No space left"):
         store.rotate(BOB)
     assert trust.pins() == {BOB: first.public_key}
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_the_key_in_use_endorses_the_next_whatever_the_disk_has(tmp_path: Path, is_replaced: bool) -> None:
+    name = Atom("alice@127.0.0.1")
+    store = KeyStore(tmp_path / "keys")
+    first = store.load_or_create()
+    second = store.rotate(name)
+    chain = store.chain(second)
+    shutil.rmtree(store.directory)
+    replaced = {store.load_or_create().seed} if is_replaced else set()
+    third = store.rotate(name, in_use=second, chain=chain)
+    assert store.load_or_create().public_key == third.public_key
+    assert [link.old for link in store.chain(third)] == [first.public_key, second.public_key]
+    assert {path.read_bytes() for path in store.directory.glob("backups/*/node.key")} == {second.seed} | replaced

@@ -115,7 +115,8 @@ class QuicCarrier(Carrier):
         if self._secret is not None:
             text = "the key of this node follows from its cluster_secret: change the secret"
             raise ConfigError(text, "cluster_secret")
-        own = self._own_identity = self._store.rotate(self._name)
+        own = self._store.rotate(self._name, in_use=self._own_identity, chain=self._settings.auth.chain)
+        self._own_identity = own
         auth = replace(self._settings.auth, sign=own.sign, public_key=own.public_key, chain=self._store.chain(own))
         self._settings = replace(self._settings, auth=auth)
 
