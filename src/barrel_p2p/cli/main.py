@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import errno
 import gc
 import io
 import os
@@ -64,6 +66,16 @@ Options are also read from a TOML file (--config FILE) and from the environment 
 Exit status: 0 done, 1 the called function failed, 2 wrong usage or configuration, 3 no connection.
 """
 
+#: What to do about each resource that a command may run out of.
+REMEDIES = {
+    errno.ENOSPC: "free some space on the disk that it writes to",
+    errno.EDQUOT: "free some space on the disk that it writes to",
+    errno.EFBIG: "raise the limit on the size of files (ulimit -f)",
+    errno.EMFILE: "raise the limit on open files (ulimit -n)",
+    errno.ENFILE: "raise the system's limit on open files",
+    errno.ENOMEM: "free some memory, or raise its limit",
+}
+
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command and return its exit status."""
@@ -75,27 +87,63 @@ def main(argv: Sequence[str] | None = None) -> int:
         sys.stdout.reconfigure(errors="replace")  # a terminal that lacks a character is no reason to fail
     words = list(sys.argv[1:] if argv is None else argv)
     try:
-        if not words or words[0] in ("-h", "--help", "help"):
-            commands = "\n".join(f"  {name:<21} {text}" for name, (text, _) in COMMANDS.items())
-            print(HELP.format(commands=commands), end="")
-            return OK if words else USAGE
-        if words[0] == "--version":
-            print(f"barrel {barrel_p2p.__version__}")
-            return OK
-        if argv is None:  # else a program has called us, and the collector is its business
-            gc.disable()
-        from barrel_p2p.cli.dispatch import run  # with most of the library, which the help doesn't need
-        from barrel_p2p.support.platform import terminal
-
-        if argv is None:
-            terminal.set_pipe_encoding()
-        modules = {name: module for name, (_, module) in COMMANDS.items()}
-        return run(words, modules, imported=_spare_collector if argv is None else lambda: None)
+        status = _run(words, is_program=argv is None)
+        _flush_output()
+        return status
     except KeyboardInterrupt:
         return 130  # what a shell expects of a program that Ctrl-C ended
     except BrokenPipeError:
         sys.stderr.close()  # the reader of our output is gone; nobody is left to complain to
         return FAILED
+    except (OSError, MemoryError, RuntimeError) as error:
+        if (text := _exhausted(error)) is None:
+            raise
+        with contextlib.suppress(OSError):
+            _flush_output()
+        print(f"barrel: {text}", file=sys.stderr)
+        return FAILED
+
+
+def _run(words: list[str], *, is_program: bool) -> int:
+    if not words or words[0] in ("-h", "--help", "help"):
+        commands = "\n".join(f"  {name:<21} {text}" for name, (text, _) in COMMANDS.items())
+        print(HELP.format(commands=commands), end="")
+        return OK if words else USAGE
+    if words[0] == "--version":
+        print(f"barrel {barrel_p2p.__version__}")
+        return OK
+    if is_program:  # else a program has called us, and the collector is its business
+        gc.disable()
+    from barrel_p2p.cli.dispatch import run  # with most of the library, which the help doesn't need
+    from barrel_p2p.support.platform import terminal
+
+    if is_program:
+        terminal.set_pipe_encoding()
+    modules = {name: module for name, (_, module) in COMMANDS.items()}
+    return run(words, modules, imported=_spare_collector if is_program else lambda: None)
+
+
+def _flush_output() -> None:
+    """Raises OSError, and then drops the output. Else Python would try again at its exit, and print a traceback."""
+    if sys.stdout is None or sys.stdout.closed:
+        return
+    try:
+        sys.stdout.flush()
+    except OSError:
+        with contextlib.suppress(OSError):
+            sys.stdout.close()
+        raise
+
+
+def _exhausted(error: Exception) -> str | None:
+    """Name the resource that has run out, if that is what an error means."""
+    if isinstance(error, MemoryError):
+        return f"out of memory: {REMEDIES[errno.ENOMEM]}"
+    if isinstance(error, OSError) and error.errno in REMEDIES:
+        return f"{error.strerror or error}: {REMEDIES[error.errno]}"
+    if str(error) == "can't start new thread":
+        return f"{error}: raise the limit on threads (ulimit -u) or on memory"
+    return None
 
 
 def _spare_collector() -> None:

@@ -28,6 +28,7 @@ class Code(IntEnum):
 
     BUSY = 5
     LOCKED = 6
+    NOMEM = 7
     READONLY = 8
     IOERR = 10
     CORRUPT = 11

@@ -13,6 +13,7 @@ import itertools
 import logging
 import os
 import stat
+import tempfile
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -26,6 +27,9 @@ log = logging.getLogger("barrel_p2p.disk")
 # Seconds to wait for a lock: in a directory that other users can read and lock, and in one of our own.
 LOCK_WAIT = 2.0
 OWN_LOCK_WAIT = 60.0
+NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
+PROBE_FILES = 4  # SQLite opens a database, its log, the index of the log, and their directory.
+PROBE_BYTES = 16 << 10  # for each; a new database takes about as much in all
 #: Ends the error about a file without a version, in which a later layout looks like damage.
 IF_LATER = "If a later release of barrel_p2p wrote the file, keep the file and upgrade this node instead"
 
@@ -262,10 +266,25 @@ def unusable(path: Path, attempt: str, error: OSError, option: str = "data_dir")
 
 def remedy(code: int | None, option: str = "data_dir") -> str:
     """Advise what to do about the error number of a file operation in the directory that ``option`` names."""
-    if code in (errno.ENOSPC, errno.EDQUOT):
-        return f"free some space there, or choose another {option}"
+    if code in NO_SPACE:
+        return "its disk is full: free some space there, or enlarge it"
     if code == errno.EROFS:
         return f"mount it writable, or choose another {option}"
     if code in (errno.EMFILE, errno.ENFILE):
         return "this process may open no more files: raise its limit (ulimit -n, LimitNOFILE= of systemd)"
+    if code == errno.EFBIG:
+        return "this process may write no larger files: raise its limit (ulimit -f)"
+    if code == errno.ENOMEM:
+        return "this process has run out of memory: raise its limit, or free some"
     return f"choose another {option} or fix its permissions"
+
+
+def obstacle_in(directory: Path) -> OSError | None:
+    """Find out what keeps this process from making the files of a database. SQLite's errors don't tell."""
+    try:
+        with contextlib.ExitStack() as stack:
+            for _ in range(PROBE_FILES):
+                stack.enter_context(tempfile.TemporaryFile(dir=directory)).write(bytes(PROBE_BYTES))
+    except OSError as error:
+        return error
+    return None

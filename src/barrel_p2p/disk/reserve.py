@@ -10,13 +10,13 @@ disk has room for the reserve again. Meanwhile no store lets its file grow for n
 from __future__ import annotations
 
 import contextlib
-import errno
 import shutil
 import tempfile
 import threading
 from pathlib import Path
 from typing import IO, Final
 
+from barrel_p2p.disk.files import NO_SPACE
 from barrel_p2p.support.platform import filesystem
 from barrel_p2p.support.platform.forks import keep_from_children
 
@@ -52,7 +52,7 @@ class Reserve:
                 self.is_short = not self._is_held
             except OSError as error:
                 self._release()
-                self.is_short = error.errno in (errno.ENOSPC, errno.EDQUOT)
+                self.is_short = error.errno in NO_SPACE
 
     def _allocate(self) -> bool:
         usage = shutil.disk_usage(self._directory)

@@ -25,7 +25,7 @@ from msgspec import Struct
 
 from barrel_p2p.disk.checkpoints import Checkpoints
 from barrel_p2p.disk.database import BEGIN, BUSY_SECONDS, COMMIT, Code, Database, SqlError, Statement
-from barrel_p2p.disk.files import flush_path, make_directory, remedy, stamped, unusable
+from barrel_p2p.disk.files import NO_SPACE, flush_path, make_directory, obstacle_in, remedy, stamped, unusable
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.presence import Presence
 from barrel_p2p.disk.reserve import Reserve
@@ -128,12 +128,12 @@ class Store:
             return cls._open(path, kind, checkpoints)
         except SqlError as error:
             if not _corrupt(error):
-                raise ConfigError(f"could not open {path}: {error}; {_remedy(error)}") from None
+                raise ConfigError(f"could not open {path}: {error}; {_remedy(error, _cause(error, path))}") from None
             set_aside(path, error)
         try:
             return cls._open(path, kind, checkpoints)
         except SqlError as error:
-            raise ConfigError(f"could not open {path}: {error}; {_remedy(error)}") from None
+            raise ConfigError(f"could not open {path}: {error}; {_remedy(error, _cause(error, path))}") from None
 
     @classmethod
     def _open(cls, path: Path, kind: Format, checkpoints: Checkpoints) -> Store:
@@ -235,7 +235,7 @@ class Store:
         try:
             self._database.run(script)
         except SqlError as error:
-            if error.code != Code.FULL or not self.make_room():
+            if _cause(error, self.path) not in NO_SPACE or not self.make_room():
                 raise
             self.ration(adds=adds)
             self._database.run(script)
@@ -256,7 +256,8 @@ class Store:
                     yield
                 self._database.execute(f"PRAGMA user_version = {self._kind.version}")
         except SqlError as error:
-            text = f"could not migrate {self.path}: {error}. The file keeps its content; {_remedy(error)}"
+            advice = _remedy(error, _cause(error, self.path))
+            text = f"could not migrate {self.path}: {error}. The file keeps its content; {advice}"
             raise StoreError(text, corrupt=_corrupt(error)) from None
         self.version = self._kind.version
         self._checkpoints.ask(self.path)
@@ -329,9 +330,9 @@ class Store:
         text = f"could not {attempt} {self.path}: {error}"
         if _corrupt(error):
             return StoreError(text, corrupt=True)
-        failure = StoreError(f"{text}; {_remedy(error)}")
-        if error.code == Code.FULL:
-            failure.errno = errno.ENOSPC
+        cause = _cause(error, self.path)
+        failure = StoreError(f"{text}; {_remedy(error, cause)}")
+        failure.errno = cause
         return failure
 
     # --- a full disk --------------------------------------------------------------------------------------------------
@@ -457,14 +458,29 @@ def _with_checksums(rows: Rows) -> list[tuple[bytes, bytes, int]]:
     return [(row, data, crc32(data)) for row, data in rows]
 
 
-def _remedy(error: SqlError) -> str:
+def _cause(error: SqlError, path: Path) -> int | None:
+    """The error number of the operating system that is behind an error of SQLite, if it can be found."""
     match error.code:
         case Code.FULL:
-            return remedy(errno.ENOSPC)
+            return errno.ENOSPC
+        case Code.NOMEM:
+            return errno.ENOMEM
         case Code.READONLY:
-            return remedy(errno.EROFS)
+            return errno.EROFS
+        case Code.IOERR | Code.CANTOPEN if os.path.exists(path):
+            obstacle = obstacle_in(path.parent)
+            return None if obstacle is None else obstacle.errno
+    return None
+
+
+def _remedy(error: SqlError, cause: int | None) -> str:
+    if cause is not None:
+        return remedy(cause)
+    match error.code:
         case Code.BUSY | Code.LOCKED:
             return "another program holds it: stop that program"
+        case Code.IOERR:
+            return "check its disk, and the free space there"
         case Code.CANTOPEN:
             return f"fix the permissions of its directory; or else {remedy(errno.EMFILE)}"
     return remedy(None)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
@@ -15,6 +14,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from barrel_p2p.disk.database import Statement
+from barrel_p2p.disk.files import NO_SPACE, remedy
 from barrel_p2p.disk.store import Store, set_note
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, StoreError
@@ -178,7 +178,11 @@ class StateFile:
             self._busy = start_task(self._work(), self._loop)
 
     def files_set_aside(self) -> list[str]:
-        return [str(path) for path in self._disk.files_set_aside(self.name)]
+        """Raises StoreError if the directory can't be read."""
+        try:
+            return [str(path) for path in self._disk.files_set_aside(self.name)]
+        except OSError as error:
+            raise StoreError(f"could not look beside {self.name}: {error.strerror}; {remedy(error.errno)}") from None
 
     async def close(self) -> None:
         """Finish the orders and close the file."""
@@ -352,7 +356,7 @@ class StateFile:
         try:
             return await self._run(store, orders, notes, writes=writes)
         except StoreError as error:
-            if error.errno != errno.ENOSPC or store.reserve is None:
+            if error.errno not in NO_SPACE or store.reserve is None:
                 raise
         await self._worker.run(store.make_room)
         return await self._run(store, orders, notes, writes=writes)

@@ -10,6 +10,7 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.errors import StoreError
 from barrel_p2p.membership.joining.machine import is_seed
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.peer import State
@@ -214,7 +215,11 @@ class Founding:
             )
         if waits_for_join and self._is_searching():
             return f"{name} is still looking for the other nodes of its cluster, which may have saved states"
-        if damaged := driver.file.files_set_aside():
+        try:
+            damaged = driver.file.files_set_aside()
+        except StoreError as error:
+            return str(error)
+        if damaged:
             return (
                 f"the states may be in the damaged file {damaged[-1]}. Restore {driver.file.name} from a backup. To "
                 f"accept the loss, run: {forget_command(driver)}"

@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from barrel_p2p.errors import StoreError
 from barrel_p2p.storage.contract import PARTS
 from barrel_p2p.storage.embedded.catch_up import catch_up
 from barrel_p2p.storage.embedded.driver import TICK_S, RosterDriver
@@ -274,6 +275,9 @@ class KindStore:
             return f"{name} (it runs, but its program has to register the kind)"
         if status is None or status.voter_id == voter_id:
             return name
-        if name == self._context.name and (damaged := self.driver.file.files_set_aside()):
-            return f"{name} (its file was damaged, and is now {damaged[-1]})"
+        try:
+            if name == self._context.name and (damaged := self.driver.file.files_set_aside()):
+                return f"{name} (its file was damaged, and is now {damaged[-1]})"
+        except StoreError as error:
+            return f"{name} ({error})"
         return f"{name} (it has a new disk)"
