@@ -4,6 +4,7 @@ import asyncio
 from collections import Counter, OrderedDict, defaultdict
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import NewType
 from uuid import UUID
 
 import pytest
@@ -225,6 +226,9 @@ def keyed(annotation):
         (Colour, [Colour.RED, "red"], [1]),
         (UUID, [UUID(int=1)], [str(UUID(int=1))]),
         (tuple[str, int], [("a", 1)], ["a"]),
+        (NewType("Number", int), [42], ["42"]),
+        (NewType("Name", str), ["42", b"42"], [42]),
+        (NewType("Id", UUID), [UUID(int=1)], [str(UUID(int=1))]),
     ],
 )
 def test_ref_checks_a_key_like_an_argument(annotation, fitting, wrong):

@@ -6,7 +6,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable, Mapping, MutableMapping
 from functools import lru_cache
 from types import NoneType, UnionType
-from typing import Any, Literal, Union, get_args, get_origin
+from typing import Any, Literal, NewType, Union, get_args, get_origin
 
 from msgspec import Struct, field
 
@@ -77,10 +77,10 @@ class StateCodec(Struct, gc=False):
         state = stored.read(self._codec, data, Renamed.OBJECT, self.declared.convert)
         tolerance.unchecked(stored.write, self._codec, state, {}, loaded)
         for kind in Counter(saved) - Counter(loaded):
-            remedy = f"Save dict(value), and make the {kind.__name__} again in init"
+            remedy = f"Save each as dict(value), at any depth, and make the {kind.__name__} again in init"
             if kind in (Counter, OrderedDict):
                 remedy = f"Name {kind.__name__} in the annotation of init's state, or of its field. Or save dict(value)"
-            tolerance.refuse(f"a {kind.__name__} in this state would load as a dict. {remedy}")
+            tolerance.refuse(f"each {kind.__name__} in this state would load as a dict. {remedy}")
 
     def _follow(self, state: Any) -> None:
         if (kind := _class_of(state)) is not self._class:
@@ -114,8 +114,8 @@ def check_key(server: type[GenServer], key: Any) -> None:
         declared = parameters.accepted(name, key)
         if declared is not key and term_key(declared) != term_key(key):
             raise TypeError(f"{name} would become {declared!r:.80}")
-        if not isinstance(declared, kind := _class_of_key(server.init, name)):
-            raise TypeError(f"{name} must be {kind.__name__}, not {type(key).__name__}")
+        if not isinstance(declared, _class_of_key(server.init, name)):
+            raise TypeError(f"{name} must be {hints_of(server.init)[name].__name__}, not {type(key).__name__}")
     except TypeError as error:
         raise TypeError(
             f"{server.__name__}.ref({key!r:.80}) has a key that its init doesn't take: {error}. {_twin_of(key)} is "
@@ -125,9 +125,13 @@ def check_key(server: type[GenServer], key: Any) -> None:
 
 
 @lru_cache(maxsize=256)
-def _class_of_key(init: Callable[..., Any], name: str) -> type:
-    """A class such as ``UUID``, which the check of arguments leaves alone. Its text is another key too."""
+def _class_of_key(init: Callable[..., Any], name: str) -> Any:
+    """A class such as ``UUID``, or the base of a ``NewType``, which the check of arguments leaves alone."""
     hint = hints_of(init).get(name)
+    while isinstance(hint, NewType):
+        hint = hint.__supertype__
+        if hint in (int, str):
+            return int if hint is int else (str, bytes)  # a text and its bytes are one key
     return hint if type(hint) is type and hint.__module__ != "builtins" else object
 
 
