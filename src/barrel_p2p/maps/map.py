@@ -49,7 +49,7 @@ from barrel_p2p.replication.wire import PART_ENTRIES, delta_parts, delta_slices
 from barrel_p2p.support.shown import shown
 from barrel_p2p.support.slices import in_slices
 from barrel_p2p.term.keys import encode_number, term_key
-from barrel_p2p.term.read_only import SHARED, can_be_shared, is_read_only, read_only
+from barrel_p2p.term.read_only import SHARED, ReadOnlyList, can_be_shared, is_read_only, own_list, read_only
 from barrel_p2p.term.stored import copy_held
 from barrel_p2p.term.tolerance import unchecked
 from barrel_p2p.term.types import Atom, Pid, Port, Reference
@@ -65,6 +65,7 @@ STEP: Final = 50
 #: Immutable types, whose values need no copy.
 _FIXED: Final = frozenset({int, str, bytes, Atom, float, bool, type(None), Pid, Reference, Port})
 
+_AS_HELD: Final = SHARED - {ReadOnlyList}
 _MISSING: Final = object()
 
 Default = TypeVar("Default")
@@ -166,16 +167,15 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             self._check_miss(key)
             raise KeyError(key) from None
         value: Value = entry.value
-        return value if value.__class__ in SHARED else self._read(entry)
+        return value if value.__class__ in _AS_HELD else self._read(entry)
 
     def _read(self, entry: Entry) -> Any:
         value = entry.value
-        if value.__class__ in SHARED or is_read_only(value):
-            return value
-        if not can_be_shared(value):
-            return read_only(self._copy_held(value))
-        value = entry.value = read_only(value)
-        return value
+        if value.__class__ not in SHARED and not is_read_only(value):
+            if not can_be_shared(value):
+                return read_only(self._copy_held(value))
+            value = entry.value = read_only(value)
+        return own_list(value) if value.__class__ is ReadOnlyList else value
 
     @overload  # Only ``Any`` matches ``Never``. A map without types must return ``Any``, and not ``Any | None``.
     def get(self: ReplicatedMap[Any, Never], key: Key, default: Any = None) -> Any: ...

@@ -114,6 +114,13 @@ def is_read_only(value: Any) -> bool:
     return True
 
 
+def own_list(value: list[Any]) -> ReadOnlyList:
+    """A list for one reader. ``heapq`` bypasses the methods of a list, and must not change the one that a map holds."""
+    made = list.__new__(ReadOnlyList)
+    list.extend(made, value)
+    return made
+
+
 def can_be_shared(value: Any) -> bool:
     """Whether all readers can have the same ``read_only`` form of a value that a map holds.
 
@@ -151,8 +158,7 @@ def read_only(value: Any) -> Any:
             parts.append(part if type(part) in SHARED else read_only(part))
         value = kind(zip(value, parts, strict=True) if kind in (dict, TermMap) else parts)
     if kind is list:
-        frozen = list.__new__(ReadOnlyList)
-        list.extend(frozen, value)
+        frozen = own_list(value)
     elif kind is dict:
         frozen = dict.__new__(ReadOnlyDict)
         dict.update(frozen, value)

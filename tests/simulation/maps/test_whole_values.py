@@ -3,6 +3,7 @@
 import asyncio
 import copy
 import dataclasses
+import heapq
 import json
 import pickle
 import tracemalloc
@@ -231,6 +232,21 @@ async def test_operators_replace_a_value_and_leave_earlier_reads_alone(world):
         with pytest.raises(TypeError, match="read-only"):
             m["nested"]["guests"] += ["eve"]
         assert m["nested"] == {"guests": []}
+
+    (host,) = await world.cluster(1)
+    await host.run(program)
+
+
+@story
+async def test_heapq_changes_only_the_list_of_its_reader(world):
+    def program():
+        m = settings(host)
+        m["prices"] = [30, 10, 20]
+        for read in (lambda: m["prices"], lambda: m.get("prices"), lambda: next(iter(m.values()))):
+            heapq.heapify(prices := read())
+            assert heapq.heappop(prices) == 10 and m["prices"] == [30, 10, 20]
+        m["prices"] = prices
+        assert m["prices"] == [20, 30]
 
     (host,) = await world.cluster(1)
     await host.run(program)
