@@ -293,6 +293,8 @@ async def random_faults(world):
         await asyncio.sleep(rng.choice([0.001, 0.1, 3]))
         rng.choice(waiters[-6:]).cancel()
         victim = rng.choice([host for host, _ in inside] * 5 + hosts)
+        if world.rng.random() < 0.3:
+            world.rng.choice([victim, *hosts]).fill_disk(world.rng.choice([1, 9, 25]))
         if rng.random() < 0.4:
             rng.choice([victim.kill, victim.power_off])()
             inside -= {entry for entry in inside if entry[0] is victim}

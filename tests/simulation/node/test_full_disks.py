@@ -1,12 +1,15 @@
 """What a disk refuses stays pending, and nobody confirms it meanwhile."""
 
 import asyncio
+from contextlib import suppress
 
 import pytest
 
 from barrel_p2p import FlushError, StoreError
 from barrel_p2p.storage.embedded.service import EmbeddedStore
+from barrel_p2p.testing.world import World
 from harness.internals import service_of
+from harness.samples import seeds
 from harness.stories import story
 
 
@@ -78,3 +81,37 @@ async def test_a_client_gets_the_error_of_the_disks_that_refuse_its_reminder(wor
     await client.run(remind, "invoice 18", 3600)
     content = second.disk.backup()["reminders.db"]
     assert b"invoice 18" in content and b"invoice 17" not in content
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(3, for_release=100))
+def test_what_a_client_has_flushed_or_set_survives_full_disks_and_the_death_of_all_nodes(seed):
+    async def write(node, key):
+        with suppress(FlushError):
+            orders(node)[key] = "paid"
+            await orders(node).flush()
+            flushed.add(key)
+        with suppress(StoreError):
+            await node.reminders.remind_after(key, 3000)
+            reminded.add(key)
+
+    async def play(world):
+        rng = world.rng
+        members = await world.cluster(rng.randint(1, 3), orders)
+        client = await world.client(contact_nodes=[members[0].name])
+        await asyncio.sleep(3)
+        await client.run(write, client.node, "order 00")
+        for number in range(1, 30):
+            for host in members:
+                if rng.random() < 0.3:
+                    host.fill_disk(rng.uniform(0, 4))
+            await client.run(write, client.node, f"order {number:02}")
+            await asyncio.sleep(rng.uniform(0, 1))
+        for host in (client, *members):
+            host.kill()
+        for name, keys in ("maps/orders.db", flushed), ("reminders.db", reminded):
+            content = b"".join(host.disk.backup().get(name, b"") for host in members)
+            assert keys and not [key for key in keys if key.encode() not in content], name
+
+    flushed, reminded = set(), set()
+    World(seed).play(play)
