@@ -59,10 +59,10 @@ def count_disk_writes(monkeypatch):
     writes = []
     write = Store.write
 
-    def counted(store, rows, *, delete=(), notes=()):
+    def counted(store, rows, *, notes=(), **options):
         rows = list(rows)
         writes.extend((name, len(data or b"")) for name, data in [*rows, *notes])
-        write(store, rows, delete=delete, notes=notes)
+        write(store, rows, notes=notes, **options)
 
     monkeypatch.setattr(Store, "write", counted)
     return writes
