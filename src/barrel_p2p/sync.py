@@ -73,11 +73,11 @@ class Client:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, kind: type[BaseException] | None, *exception: object) -> None:
+    def __exit__(self, *exception: object) -> None:
         try:
             self.close()
         except FlushError:
-            if kind is None:  # Otherwise it would hide the error of the block.
+            if not any(exception):  # Otherwise it would hide the error of the block.
                 raise
 
     def call(self, to: Any, request: Any, timeout: float | None = 5.0) -> Any:

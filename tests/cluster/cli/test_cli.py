@@ -156,6 +156,7 @@ def test_sim_says_what_is_wrong(shell: Shell) -> None:
 @pytest.mark.slow
 def test_options_come_from_file_environment_and_arguments_in_that_order(shell: Shell) -> None:
     (shell.directory / "node.toml").write_text(f'name = "{BOB}"\ndata_dir = "from-file"\ncookie = "from file"\n')
+    (shell.directory / "node.toml").chmod(0o600)
     shell.environ |= {"BARREL_CONFIG": "node.toml"}
     assert shell.start()["data"] == "from-file"
     shell.run("ping", BOB)  # BARREL_COOKIE wins over the file on both sides
