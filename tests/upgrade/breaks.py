@@ -52,7 +52,12 @@ BREAKS = (
     Break("a configuration file with a secret"),
     Break("the page of `web.app(node)`", api=("GET /page", "GET /plotly")),
     Break("a PostgreSQL URL with `channel_binding=require`"),
-    Break("`active_size` of 1 or 2", api=("active_size=1", "active_size=2")),
+    Break(
+        "`active_size` of 1 or 2",
+        api=tuple(
+            f"{name}{size}" for name in ("active_size=", "active_size = ", "BARREL_ACTIVE_SIZE=") for size in (1, 2)
+        ),
+    ),
     Break("a directory with a literal `~`"),
     Break("`node.subscribe`"),
     # Processes, servers and pools

@@ -77,6 +77,7 @@ def options() -> Iterator[str]:
 def settings(names: set[str]) -> Iterator[str]:
     """The variables and the keys of the TOML file. ``names`` are the options that only the command may have."""
     file = Path("node.toml")
+    file.touch(0o600)
     for name in names:
         file.write_text(f"{name} = 1979-05-27")
         for place, arguments in (
@@ -96,7 +97,6 @@ def settings(names: set[str]) -> Iterator[str]:
             variable = f"BARREL_{option.name.upper()}"
             if _accepts(load, None, {"BARREL_COOKIE": COOKIE, variable: text}):
                 yield f"{variable}={text}"
-            file.touch(0o600)
             file.write_text(f"{option.name} = {json.dumps('none' if value is None else value)}")
             if _accepts(load, file, {}):
                 yield file.read_text()

@@ -31,7 +31,10 @@ class Program(Command):
     ) -> None:
         self.release = release
         log = directory / f"{len(list(directory.glob('*.log'))):02}-{name}-{release.commit}.log"
-        words = [*inside, release.python, SCRIPTS / file, json.dumps({"name": name, "cookie": COOKIE, **options})]
+        options = {"name": name, "cookie": COOKIE, **options}
+        if options["cookie"] is None:
+            del options["cookie"]
+        words = [*inside, release.python, SCRIPTS / file, json.dumps(options)]
         super().__init__(name, words, log=log, patience=PATIENCE, cwd=directory)
         self.await_start()
 

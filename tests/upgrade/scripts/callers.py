@@ -48,7 +48,7 @@ class Caller:
 
 
 async def main():
-    options = {name: value for name, value in settings().items() if value is not None}
+    options = settings()
     name = options.pop("name")
     async with client(**options) if name == "client" else Node(name, **options) as node:
         if name != "client":
