@@ -31,7 +31,7 @@ async def test_a_replaced_container_comes_back_with_an_empty_disk(cluster: Clust
     assert len(keys) == 1
 
 
-@pytest.mark.smoke("connections")
+@pytest.mark.smoke("connections", "secrets")
 @pytest.mark.parametrize("options", [{}, {"cluster_secret": NEW}], ids=["no secret", "another secret"])
 async def test_only_those_who_know_the_secret_are_members(cluster: Cluster, options: dict[str, Any]) -> None:
     member, stranger = await cluster.node("db", cluster_secret=OLD), await cluster.node("shop", **options)

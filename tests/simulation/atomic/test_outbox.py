@@ -59,6 +59,10 @@ class Job(Entity):
         self.state = state
 
     @method(atomic=True)
+    async def now(self):
+        return await self.work()
+
+    @method(atomic=True)
     async def later(self, seconds=0):
         await self.remind_after("work", seconds)
 

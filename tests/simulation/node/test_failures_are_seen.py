@@ -17,6 +17,9 @@ from harness.stories import story
 class Cart(Entity):
     kind = "cart"
 
+    async def init(self, key, state=None):
+        pass
+
     @method(concurrent=True)
     async def wait(self, seconds):
         await asyncio.sleep(seconds)

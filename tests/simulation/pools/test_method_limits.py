@@ -60,7 +60,7 @@ async def serve(world, where, **attributes):
         server = type("Server", (Jobs, Entity), {"kind": "jobs", "log": log})
         await host.run(host.node.entities.register, server)
         await asyncio.sleep(15)
-        handle = server.ref("key")
+        handle = server.ref("key", timeout=5)
     else:
         server = type("Server", (Jobs, GenServer), {"log": log, **attributes})
         pid = await host.run(server.start, name=POOL if where == "pool" else "jobs")
