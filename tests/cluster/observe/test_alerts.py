@@ -29,6 +29,9 @@ POOL = via("pool", "prices")
 class Cart(Entity):
     kind = "cart"
 
+    async def init(self, key, state=None):
+        pass
+
     @method
     async def add(self):
         await self.save(1)

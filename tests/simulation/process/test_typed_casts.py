@@ -62,6 +62,9 @@ class Notes(GenServer):
 class Diary(Notes, Entity):
     kind = "diary"
 
+    async def init(self, key, state=None):
+        pass
+
     @method(atomic=True)
     async def atomic(self, number: int, seconds: float = 0.05):
         await self.save(number)
