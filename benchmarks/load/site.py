@@ -47,6 +47,7 @@ class Site:
         options = {
             "name": f"host{number}@{self._machines[machine].address}",
             "cookie": "bench",
+            "auto_init": True,
             "contact_nodes": [f"host0@{self._machines[0].address}"],
             "data_dir": str(self.directory / f"host{number}"),
             "discovery_dir": str(self.directory / "discovery"),

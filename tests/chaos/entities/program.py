@@ -211,7 +211,7 @@ async def main() -> None:
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
     options, journals = json.loads(sys.argv[2]), JOURNALS if HAS_JOURNALS else ()
     async with (
-        Node(**options, listen_port=PORT, cookie="chaos", discovery_dir=None, discover=find) as node,
+        Node(**options, listen_port=PORT, cookie="chaos", auto_init=True, discovery_dir=None, discover=find) as node,
         asyncio.TaskGroup() as group,
     ):
         crowd = Crowd(node)
