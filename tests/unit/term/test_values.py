@@ -403,10 +403,12 @@ def test_wrong_registrations_are_refused() -> None:
 def test_deep_values_fit_a_small_stack() -> None:
     deepest: dict[str, int] = {}
 
-    def nest(wrap: Any) -> None:
+    def nest(wrap: Any, first_depth: int) -> None:
         codec = Codec(max_depth=1024, exact_empty_str=True)
         value: Any = 1
-        for depth in itertools.count():
+        for _ in range(first_depth):  # Each object with code of its own is tried on a copy of all that it holds.
+            value = wrap(value)
+        for depth in itertools.count(first_depth):
             try:
                 data = codec.encode(value)
             except EncodeError as error:
@@ -427,7 +429,7 @@ def test_deep_values_fit_a_small_stack() -> None:
 
     threading.stack_size(needs.SMALL_STACK)
     try:
-        threads = [threading.Thread(target=nest, args=[wrap]) for wrap in (in_set, in_order)]
+        threads = [threading.Thread(target=nest, args=each) for each in ((in_set, 0), (in_order, 499))]
         for thread in threads:
             thread.start()
         for thread in threads:
