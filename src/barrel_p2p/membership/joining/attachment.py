@@ -16,6 +16,7 @@ from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.service import Overlay
+from barrel_p2p.support.tasks import start_task
 from barrel_p2p.support.waiting import raise_next_turn, wait_until
 from barrel_p2p.term.types import Atom
 
@@ -98,7 +99,7 @@ class Attachment(PeerListener):
         if not members:
             raise self._no_cluster()
         if self._joining is None or self._joining.done():
-            self._joining = self._kernel.runtime.loop.create_task(self._join_through(members[0]), context=Context())
+            self._joining = start_task(self._join_through(members[0]), self._kernel.runtime.loop, context=Context())
 
     async def _join_through(self, member: Atom) -> None:
         try:
