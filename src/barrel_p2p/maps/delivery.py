@@ -13,6 +13,7 @@ from contextvars import Context
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import FlushError
@@ -56,7 +57,9 @@ class Delivery:
         self._lingering[closed.name] = _Lingering(closed, since, task)
 
     async def _linger(self, closed: ReplicatedMap, shared: Shared) -> None:
-        await self._deliver(closed.name, shared, DRAIN_S, "has closed a map")
+        # The last member that closes a map means to end it. A client has written for others.
+        is_volatile = shared.is_volatile and self._context.is_client
+        await self._deliver(closed.name, replace(shared, is_volatile=is_volatile), DRAIN_S, "has closed a map")
         del self._lingering[closed.name]
         closed._end_replica()
 
