@@ -8,6 +8,7 @@
         assert await other.do("placement.members") == [seed.name, other.name]
 
 The machines are network namespaces on a switch. A node gets a cookie, a port and the first node as its contact.
+It needs no ``init``.
 
 Times in the documentation are checked by the order of events, or as lower bounds. Waits have a generous limit.
 """
@@ -125,7 +126,7 @@ class Site:
         **options: Any,
     ) -> Host:
         """Start the node of a machine, with its old disk. ``first`` runs before the program's first ``await``."""
-        options = {"listen_port": PORT, "contact_nodes": [self.name(0)], **options}
+        options = {"listen_port": PORT, "contact_nodes": [self.name(0)], "auto_init": True, **options}
         return await self._start(machine, ahead_s, name or self.name(machine), options, first)
 
     async def client(self, machine: int, first: Callable[[Any], Any] = program.nothing) -> Host:

@@ -69,6 +69,9 @@ from barrel_p2p import Entity, method, receive
 class Cart(Entity):
     kind = "cart"
 
+    async def init(self, key, state=None):
+        pass
+
     @method
     async def put(self, item: str) -> None:
         await self.save(item)
