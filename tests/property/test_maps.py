@@ -15,7 +15,7 @@ from harness.crashes import crash, lossy_world, reunited, running, split, start_
 pytestmark = pytest.mark.slow
 
 SEEDS = int(os.environ.get("TEST_SEEDS", "2"))
-KEYS = [*range(12), 1.0, True, "k", Atom("k"), (1, [2.0])]
+KEYS = [*range(12), 1.0, True, "k", Atom("a"), (1, [2.0])]
 TTL_S = 60
 PARTED = 600
 

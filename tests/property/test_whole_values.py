@@ -227,15 +227,20 @@ class Keeper(Entity):
     async def keep(self, number):
         try:
             await self.save([KEPT[number]])
-        except EncodeError:
-            return False
-        return True
+        except EncodeError as error:
+            return str(error)
+        return None
 
     async def init(self, key, state=None):
         pass
 
 
 KEPT: dict[int, Any] = {}  # Only the save may copy these.
+
+
+def has_other_mapping(value):
+    """A state must load with the classes of its mappings."""
+    return any(kind.__name__ in repr(picture(value)) for kind in (Counter, OrderedDict, defaultdict, Settings))
 
 
 def drawn_cases():
@@ -264,8 +269,8 @@ async def test_a_value_that_is_sent_saved_or_mapped_comes_back_whole_or_raises(w
 
     async def saved(number, value):
         KEPT[number] = value
-        if not await Keeper.ref("key", timeout=60).keep(number):
-            raise EncodeError("refused")
+        if refusal := await Keeper.ref("key", timeout=60).keep(number):
+            raise EncodeError(refusal)
         return (await here.node.entities.state(Keeper, "key"))[0]
 
     async def mapped(number, value):
@@ -278,7 +283,7 @@ async def test_a_value_that_is_sent_saved_or_mapped_comes_back_whole_or_raises(w
         for number, case in enumerate(drawn):
             before = picture(case.value)
             for way in sent, saved, mapped:
-                if case.is_refused:
+                if case.is_refused or (way is saved and has_other_mapping(case.value)):
                     with pytest.raises(EncodeError):
                         await way(number, case.value)
                 else:
