@@ -29,7 +29,17 @@ class Break:
 BREAKS = (
     # Changes without an error
     Break("an entity's class with an attribute"),
-    Break("a handle from `ref`", api=("barrel_p2p.Entity.ref(timeout): parameter default was changed",)),
+    Break(
+        "a handle from `ref`",
+        api=("barrel_p2p.Entity.ref(timeout): parameter default was changed",),
+        tests=(
+            "simulation/atomic/test_atomic_calls.py::test_an_id_with_very_many_callers_is_pinned_until_their_timeouts",
+            "simulation/atomic/test_atomic_rules.py::test_a_paused_caller_sends_nothing_after_its_deadline",
+            "simulation/pools/test_method_limits.py::test_calls_that_expire_or_are_refused_keep_no_place[entity]",
+            "simulation/pools/test_method_limits.py::test_only_a_cancellable_method_ends_when_its_caller_leaves[entity]",
+            "simulation/pools/test_method_limits.py::test_an_entity_at_double_load_stays_near_its_capacity",
+        ),
+    ),
     Break(
         "a server with a `terminate`",
         tests=(
@@ -70,6 +80,7 @@ BREAKS = (
         tests=(
             "cluster/cluster/test_election.py::test_a_candidate_leads_by_priority_until_it_resigns_or_dies",
             "cluster/cluster/test_election.py::test_wrong_arguments_are_refused",
+            "cluster/test_restarted_init.py::test_a_server_registers_again[election.lead]",
             "cluster/node/test_thread_reads.py::test_each_read_survives_changes",
             "guarantees/test_watches.py::test_each_watch_gives_the_present_and_then_its_changes",
             "guarantees/test_watches.py::test_a_change_that_is_undone_gives_no_item",
@@ -131,13 +142,46 @@ BREAKS = (
     ),
     Break("a client whose writes to a map"),
     # Entities
-    Break("a backup onto"),
+    Break(
+        "a backup onto",
+        tests=("simulation/storage/test_saved_states.py::test_a_backup_destroys_no_other_file",),
+    ),
     Break("a new cluster beyond loopback"),
     Break("a saved state that lacks one field"),
     Break("a `Counter`"),
-    Break("an atomic method that calls"),
-    Break("`ref` with a key"),
-    Break("`save` in a class"),
+    Break(
+        "an atomic method that calls",
+        tests=(
+            "simulation/atomic/test_atomic_calls.py::test_a_nested_call_with_a_derived_id_is_not_repeated_with_its_method",
+            "simulation/atomic/test_atomic_calls.py::test_a_method_is_repeated_if_its_nested_call_outlasts_its_own_timeout",
+            "simulation/atomic/test_atomic_calls.py::test_the_record_of_a_hot_key_follows_its_callers_and_not_their_calls",
+            "simulation/atomic/test_atomic_calls.py::test_two_chains_of_calls_with_one_outside_id_stay_apart",
+            "simulation/atomic/test_atomic_rules.py::test_a_key_has_no_scope_and_a_derived_id_gets_one_warning",
+            "simulation/atomic/test_atomic_rules.py::test_a_refusal_after_a_nested_call_is_final_and_stores_nothing_else",
+            "simulation/atomic/test_atomic_rules.py::test_one_run_may_make_more_calls_with_its_own_ids_than_a_key_can_hold",
+            "simulation/atomic/test_outbox.py::test_a_hold_that_nobody_renews_ends_after_a_day_of_use_and_a_restore_renews_it",
+            "simulation/atomic/test_outbox.py::test_only_an_abandoned_hold_ends_after_a_day_in_which_nobody_uses_its_key",
+            "simulation/atomic/test_outbox.py::test_aging_does_not_outweigh_the_saves_on_the_other_side_of_a_partition",
+            "simulation/atomic/test_outbox.py::test_no_other_task_saves_while_a_failed_method_lists_its_holds",
+            "simulation/atomic/test_outbox.py::test_a_run_that_ends_without_repeating_its_call_releases_the_reply",
+            "simulation/atomic/test_outbox.py::test_a_run_that_fills_a_key_alone_gets_an_error_that_names_the_limit",
+            "simulation/atomic/test_outbox.py::test_a_deleted_entity_stays_deleted",
+        ),
+    ),
+    Break(
+        "`ref` with a key",
+        tests=(
+            "simulation/entities/test_call_meaning.py::test_a_cast_that_waits_for_its_entity_keeps_its_value",
+            "simulation/entities/test_call_meaning.py::test_a_value_that_cannot_be_sent_passes_on_one_node_with_one_warning",
+        ),
+    ),
+    Break(
+        "`save` in a class",
+        tests=(
+            "simulation/process/test_typed_casts.py::test_an_entity_moves_during_a_steady_flow_of_casts[atomic]",
+            "simulation/storage/test_saved_states.py::test_a_class_that_cannot_get_its_state_back_is_warned_once[Only",
+        ),
+    ),
     Break("`save` while only clients"),
     # Names that were deprecated
     Break("`node.overlay.lives`", api=("barrel_p2p.Node.overlay is gone",)),
