@@ -50,16 +50,16 @@ class Delivery:
         self._lingering: dict[Atom, _Lingering] = {}  # for at most ``DRAIN_S``, and the confirmation of a client
         self.loss: FlushError | None = None
 
-    def linger(self, closed: ReplicatedMap, shared: Shared) -> None:
+    def linger(self, closed: ReplicatedMap, shared: Shared, *, has_joined: bool) -> None:
         """End the replica of a closed map when another node has its writes."""
+        if has_joined and not self._context.is_client:  # If no other member has the map, this one means to end it.
+            shared = replace(shared, is_volatile=False)
         since = shared.replica.machine.unconfirmed
         task = start_task(self._linger(closed, shared), self._context.runtime.loop, context=Context())
         self._lingering[closed.name] = _Lingering(closed, since, task)
 
     async def _linger(self, closed: ReplicatedMap, shared: Shared) -> None:
-        # The last member that closes a map means to end it. A client has written for others.
-        is_volatile = shared.is_volatile and self._context.is_client
-        await self._deliver(closed.name, replace(shared, is_volatile=is_volatile), DRAIN_S, "has closed a map")
+        await self._deliver(closed.name, shared, DRAIN_S, "has closed a map")
         del self._lingering[closed.name]
         closed._end_replica()
 

@@ -243,7 +243,7 @@ class MapsService(NodeService):
             self._prunings.pop(name).stop()
         closed._close(by_stop=self.is_stopped)
         if delivers and self._owes_entries(name, shared.replica):
-            self.delivery.linger(closed, shared)
+            self.delivery.linger(closed, shared, has_joined=self.syncing.has_joined)
         else:
             closed._end_replica()
         self._sharing.remove(name)

@@ -370,6 +370,16 @@ async def test_the_writes_of_a_closed_map_arrive(world, then, options):
 
 
 @story
+async def test_all_members_close_a_map_without_a_warning(world):
+    hosts = await world.cluster(2)
+    for host in hosts:
+        await put(host, limit=1)
+    await asyncio.gather(*(host.run(host.node.maps.close, "settings") for host in hosts))
+    await asyncio.sleep(25)
+    assert not warnings_of(world, "may lack")
+
+
+@story
 async def test_a_close_that_cannot_deliver_warns_and_ends(world):
     seed, other = await world.cluster(2)
     await put(seed, limit=1)
