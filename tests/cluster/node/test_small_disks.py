@@ -110,7 +110,8 @@ def test_on_a_small_disk(name, tmp_path):
     (tmp_path / "disk").mkdir()
     mount = 'mount -t tmpfs -o size=24m,mode=700 tmpfs disk && exec "$@"'
     command = ["unshare", "--mount", "sh", "-c", mount, "sh", sys.executable, __file__, name]
-    environment = os.environ | {"PYTHONPATH": str(Path(__file__).parents[2])}
+    paths = [str(Path(__file__).parents[2]), *filter(None, [os.environ.get("PYTHONPATH")])]
+    environment = os.environ | {"PYTHONPATH": os.pathsep.join(paths)}
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=200)
     assert done.returncode == 0, done.stderr[-5000:]
 
