@@ -22,6 +22,7 @@ __getattr__, __dir__, __all__ = exports(
     __name__,
     {
         "barrel_p2p": "sync",
+        "barrel_p2p.cluster.reminders.attempts": "attempt",
         "barrel_p2p.distribution.connect.migration": "PathStats",
         "barrel_p2p.entities.atomic.running": "idempotency_key",
         "barrel_p2p.entities.entity": "Entity",

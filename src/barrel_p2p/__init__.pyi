@@ -1,6 +1,7 @@
 """The public names for editors and type checkers. The table in ``__init__.py`` imports them when they are used."""
 
 from barrel_p2p import sync as sync
+from barrel_p2p.cluster.reminders.attempts import attempt as attempt
 from barrel_p2p.distribution.connect.migration import PathStats as PathStats
 from barrel_p2p.entities.atomic.running import idempotency_key as idempotency_key
 from barrel_p2p.entities.entity import Entity as Entity

@@ -73,6 +73,7 @@ class Entities:
         store: str | Store | None = OF_CLASS,
         on_partition: Literal["wait", "serve"] = OF_CLASS,
         drain_timeout: float = OF_CLASS,
+        concurrent_reminders: bool = OF_CLASS,
     ) -> None:
         """Let this node run the entities of a kind.
 
@@ -102,6 +103,8 @@ class Entities:
                 discarded and logged.
             drain_timeout: Seconds in which a busy entity may finish its calls when it moves or its node stops. Then it
                 is interrupted, and its open calls fail. Default: 60.
+            concurrent_reminders: Whether ``handle_reminder`` runs beside the entity's other messages, as a concurrent
+                method does. An entity still runs one reminder at a time. Default: False.
 
         Raises:
             ConfigError: An argument is wrong, the kind is registered already, or a later release made its file. Or
@@ -126,6 +129,7 @@ class Entities:
             store=store,
             on_partition=on_partition,
             drain_timeout=drain_timeout,
+            concurrent_reminders=concurrent_reminders,
         )
         if is_hosted:
             self._service.replace_server(kind, server, options)

@@ -28,6 +28,7 @@ class KindOptions(Struct, frozen=True):
     store: str | Store | None = None
     on_partition: str = "wait"
     drain_timeout: float = 60.0  # a long answer of a language model
+    concurrent_reminders: bool = False
     attributes: dict[str, str] = {}  # the options that the class has set, each as ``Class.name``
 
     def origin(self, *names: str) -> str:
@@ -90,6 +91,8 @@ def _fault_of(name: str, value: Any) -> str | None:
             return f"drain_timeout must be seconds above 0, not {value!r:.100}"
         case "always" if isinstance(value, (str, bytes)):
             return f"always must be a tuple of keys, not {value!r:.100}: write ({value!r:.100},)"
+        case "concurrent_reminders" if value.__class__ is not bool:
+            return f"concurrent_reminders must be True or False, not {value!r:.100}"
         case "on_partition" if value not in ("wait", "serve"):
             return f"on_partition must be 'wait' or 'serve', not {value!r:.100}"
     return None

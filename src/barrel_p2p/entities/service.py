@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
@@ -329,6 +330,8 @@ class EntitiesService(PeerListener, NodeService):
             return
         if message[0] in REPEATED and self._context.channel(peer) is None:
             return
+        if message[0] == wire.REMINDING and not self._takes_notices(peer):
+            return
         if not self._context.is_connected(peer):
             unsent = self._unsent.setdefault(peer, [])
             if len(unsent) < MAX_UNSENT:
@@ -339,6 +342,10 @@ class EntitiesService(PeerListener, NodeService):
             self._context.send(peer, ENTITIES, (kind, message))
         except EncodeError:  # any Python value can be an exit reason
             self._context.send(peer, ENTITIES, (kind, (*message[:-1], shown(message[-1], 1000))))
+
+    def _takes_notices(self, peer: Atom) -> bool:
+        channel = self._context.find_channel(peer)
+        return channel is not None and channel.understands(Feature.REMINDER_NOTICES)
 
     def _received(self, channel: Channel, term: Any) -> None:
         match term:
@@ -358,7 +365,7 @@ class EntitiesService(PeerListener, NodeService):
             self.hosts[kind].probed(peer, ping[1])
         elif what == wire.ACKED and (answer := wire.read(message)) is not None:
             self._router.acks.confirmed(peer, *answer[1:])
-        elif what in ANSWERS:
+        elif what in ANSWERS or what == wire.REMINDING:
             self._router.heard(peer, kind, message)
         elif (host := self.hosts.get(kind)) is None:
             pass

@@ -20,6 +20,8 @@ and to any node that has asked for a process::
     {stalled, [{Text, Partitions}], Text}   keys of these partitions wait, and why queued starts wait, or ""
     {overloaded, Keys, Timeouts}            these keys don't start for callers with at most these timeouts, in ms
                                             Without keys, it says that a stalled store is only slow.
+    {reminding, Key, Name}                  this reminder holds up its calls, or "" once it has ended. The node must
+                                            have ``Feature.REMINDER_NOTICES``.
     {gone, Key, Pid}                        it has ended, so forget the pid
     {forgotten, Key, Pid}                   the answer: no further message to the pid will come
 
@@ -47,6 +49,7 @@ WAITS, TIMER = Atom("waits"), Atom("timer")
 TRY_STORE, STORE_WORKS = Atom("try_store"), Atom("store_works")
 FIND_ALL, STALLED, OVERLOADED = Atom("find_all"), Atom("stalled"), Atom("overloaded")
 PING, PONG = Atom("ping"), Atom("pong")
+REMINDING: Final = Atom("reminding")
 ACKS: Final = Atom("acks")
 ACKED: Final = Atom("acked")
 
@@ -144,6 +147,7 @@ _FIELDS: Final[dict[str, tuple[Any, ...]]] = {
     FOUND: (Key, Pid),
     FAILED: (Key, object),
     WAITS: (Key, str),
+    REMINDING: (Key, str),
     STALLED: (_reasons, str),
     OVERLOADED: (_keys, _timeouts),
     PING: (int,),

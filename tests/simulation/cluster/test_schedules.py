@@ -165,7 +165,8 @@ async def test_a_node_that_begins_a_schedule_anew_hides_no_missed_runs_of_its_cl
     assert ticks.missed()
     await old.start()
     await old.run(old.node.join, new.name)
-    await world.until(lambda: len(service_behind(new.node.reminders).copy.entries()) == 1 and not ticks.missed())
+    entries = service_behind(new.node.reminders).copy.entries
+    await world.until(lambda: sum(each.key[0].startswith(SCHEDULE) for each in entries()) == 1 and not ticks.missed())
     await ticks.go_on(world)
     assert len(ticks) == len(set(ticks)) and not ticks.missed()
 

@@ -52,6 +52,7 @@ NEXT_MS_S: Final = 0.002  # a sleep that ends in a later millisecond, although u
 # From a write to the comparison, which many writes share. While copies differ, it grows to the replicas' own interval.
 COMPARE: Final = Backoff(1.0, 30.0)
 HAND_OVER_S: Final = (0.25, 0.75, 2.0)  # for each comparison of a node that stops
+SEND_OFF_S: Final = 0.1  # for a neighbour's answer. Without one, the transport has still had time to send.
 POLL_S: Final = 0.005  # between two looks whether that has ended
 INDEXED_AT_ONCE: Final = 1000  # reminders in one turn of the event loop
 RECENT_MS: Final = 1_200_000  # within which a vector has heard of each living node: four of its periods
@@ -240,6 +241,13 @@ class Copy(NodeService):
         if entries:
             self._persist([entry.key for entry in entries])
             self._replica.write(Announce([entry.index for entry in entries]))
+
+    async def send_off(self) -> None:
+        """Wait until the writes so far outlive this OS process: in its file, and on their way to other nodes."""
+        self._save()
+        if neighbours := self._neighbours():
+            await self.context.sleep(0)  # Broadcasts that wait leave before the messages of a later turn.
+            await self.context.ping(neighbours[0], SEND_OFF_S)
 
     # --- comparing ----------------------------------------------------------------------------------------------------
 

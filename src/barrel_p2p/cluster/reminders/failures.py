@@ -39,11 +39,16 @@ class Failures:
 
     def ended(self, run: Run, title: str, why: Any) -> None:
         """``why`` is the exception or the exit reason of a run that has failed, or else None."""
-        earlier = self._failures.pop(run.job.index, None)
-        now = self._clock.now()
         if why is None:
-            return
-        detail = shown(why, MAX_TEXT) if isinstance(why, BaseException) else reason_text(why, MAX_TEXT)
+            self._failures.pop(run.job.index, None)
+        elif isinstance(why, BaseException):
+            self.add(run, title, shown(why, MAX_TEXT))
+        else:
+            self.add(run, title, reason_text(why, MAX_TEXT))
+
+    def add(self, run: Run, title: str, detail: str) -> None:
+        earlier = self._failures.get(run.job.index)
+        now = self._clock.now()
         until = now + run.backoff_s + OVERDUE_S
         failure = Failure(run.job.kind, title, detail, since=now, last=now, until=until, count=1)
         if earlier is not None:

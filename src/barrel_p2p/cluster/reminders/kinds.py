@@ -10,6 +10,7 @@ key                            real time                                    payl
 ``{Kind, ...}``                when it is due                               the user's
 ``{MARK, Kind}``               until when the kind belongs to functions     none
 ``{SCHEDULE + Name, SinceMs}`` the next run                                 see ``progress``
+``{RUNNING | FAILED, ...}``    when it expires                              see ``ledger``
 ``{ENTITY + Kind, Key, Name}`` when it is due                               see ``migrations.entity_reminders``
 =============================  ===========================================  ==========================================
 """
@@ -25,6 +26,8 @@ from barrel_p2p.replication.entry import Entry
 OURS: Final = "$barrel_p2p_"
 MARK: Final = f"{OURS}kind"
 SCHEDULE: Final = f"{OURS}schedule:"
+RUNNING: Final = f"{OURS}running"
+FAILED: Final = f"{OURS}failed"
 
 YEAR_MS: Final = 365 * 86_400_000
 PARKED_MS: Final = 200 * YEAR_MS

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
@@ -21,9 +21,11 @@ from barrel_p2p.cluster.placement.rendezvous import RING_SIZE, owners, partition
 from barrel_p2p.cluster.placement.service import PlacementService
 from barrel_p2p.cluster.reminders import runs
 from barrel_p2p.cluster.reminders.absence import ALONE_S
+from barrel_p2p.cluster.reminders.attempts import SUSPECTS_AT_ONCE, TURN_S, as_attempt, suspicion
 from barrel_p2p.cluster.reminders.copy import Copy
 from barrel_p2p.cluster.reminders.failures import Failures
 from barrel_p2p.cluster.reminders.kinds import MARK, OURS, SCHEDULE, YEAR_MS, due_ms, is_parked, kind_of, parked
+from barrel_p2p.cluster.reminders.ledger import Count, Ledger
 from barrel_p2p.cluster.reminders.progress import Progress
 from barrel_p2p.cluster.reminders.subscribers import Delivery
 from barrel_p2p.cluster.reminders.work import Call, Schedule, Work
@@ -70,8 +72,13 @@ class ScheduleInfo:
 
 
 class _Attempt(Struct):
+    """``is_interrupted``: it ends through no fault of its function, and so doesn't count."""
+
     run: runs.Run
     call: Call
+    count: Count
+    began: float
+    is_interrupted: bool = False
     has_returned: bool = False
     error: BaseException | None = None
 
@@ -101,6 +108,7 @@ class Runner(Driver):
         self._old = {entry.index: entry for entry in copy.entries()}  # from before the start; see ``release_old``
         self._changed: deque[Entry] = deque()  # that the machine has yet to hear of
         self.progress = Progress(self._old.values())
+        self._ledger = Ledger(copy, self._old.values())
         self.delivery = Delivery(copy, registry, self.is_for_function)
         self._work: dict[str, Work] = {}
         self._installers = Installers()
@@ -150,10 +158,17 @@ class Runner(Driver):
         """Begin no more calls of the user's functions, and let the running ones finish."""
         self._draining = True
         self.withdraw()
-        await wait_until(lambda: not self._attempts, self._attempt_ended, FINISH_S)
+        try:
+            await wait_until(lambda: not self._attempts, self._attempt_ended, FINISH_S)
+        finally:
+            self._ledger.withdraw()
         for attempt in self._attempts.values():
             text = "%s is interrupted, because this node stops and has waited %g s for it. It will run again"
             log.warning(text, attempt.call.title, FINISH_S)
+
+    def stop(self) -> None:
+        self._ledger.close()
+        super().stop()
 
     # --- what the cluster knows ---------------------------------------------------------------------------------------
 
@@ -219,6 +234,7 @@ class Runner(Driver):
                 # Its node may stop before a retry comes. Only a subscriber's reminder may return with its token.
                 self._copy.begun.add(old)
         self.progress.changed(changes)
+        self._ledger.changed(changes)
         self._update_soon(entry for change in changes if (entry := change.new or change.old) is not None)
 
     def _update_soon(self, entries: Iterable[Entry]) -> None:
@@ -269,6 +285,7 @@ class Runner(Driver):
     def _review(self, work: Work) -> None:
         """Do what depends on the wall clock, and not on a change of the map."""
         self._timers.start(("review", work.kind), REVIEW_S, self._review, work)
+        self._ledger.review(work.kind)
         wall_ms = self._context.calendar.wall_ms()
         if isinstance(work, Schedule):
             if not any(self._is_old(span.entry) for span in self.progress.spans(work.kind)):
@@ -306,13 +323,40 @@ class Runner(Driver):
             self.tell(runs.Ended(job, retry_s=call))
             self._update(work, job.index)
             return
-        attempt = _Attempt(run, call)
-        process = runtime.fresh_variables().run(runtime.spawn, _call, (attempt,))
+        count = self._ledger.count(job, call.run)
+        if (wait_s := self._wait_s(job, call, count)) > 0:
+            self.tell(runs.Ended(job, retry_s=wait_s))
+            return
+        attempt = _Attempt(runs.Run(job, runs.BACKOFF.nth(count.failures)), call, count, self._clock.now())
+        arguments = (attempt, self._ledger.note(job, count), lambda: work.job(job.index) == job)
+        process = runtime.fresh_variables().run(runtime.spawn, _call, arguments)
         process.label = call.title
         self._attempts[job.index] = attempt
         runtime.monitor(runtime.pid, partial(self._ended, attempt), process.pid, runtime.reference())
         if call.slow_s is not None:
             self._timers.start(("slow", job.index), call.slow_s, self._warn_of_slow_run, attempt, call.slow_s)
+
+    def _wait_s(self, job: runs.Job, call: Call, count: Count) -> float:
+        """How long a call must wait, because of its earlier attempts on any node."""
+        crashed = self._ledger.count_crash(job, count)
+        wait_s = ((crashed or count).retry_ms - self._context.calendar.wall_ms()) / 1000
+        if crashed is not None:
+            text = "%s lost its node in attempt %d, and runs again in %.0f s"
+            if crashed.crashes > 1:
+                text += ". Its function may kill its nodes: let it give up if attempt() is too high"
+            log.warning(text, call.title, crashed.failures, wait_s)
+            self.failures.add(runs.Run(job, wait_s), call.title, f"attempt {crashed.failures} ended with its node")
+        if wait_s > 0:
+            return wait_s
+        return 0 if self._has_turn(job.kind, count) else runs.RETRY_S
+
+    def _has_turn(self, kind: str, count: Count) -> bool:
+        level = suspicion(count.crashes)
+        if level is None:
+            return True
+        since = self._clock.now() - TURN_S
+        recent = (each for each in self._attempts.values() if each.run.job.kind == kind and each.began > since)
+        return sum(suspicion(each.count.crashes) == level for each in recent) < SUSPECTS_AT_ONCE[level]
 
     def _warn_of_slow_run(self, attempt: _Attempt, seconds: float) -> None:
         """The warning is repeated whenever the time has doubled."""
@@ -327,6 +371,15 @@ class Runner(Driver):
         del self._attempts[job.index]
         self._attempt_ended.set()
         self._timers.cancel(("slow", job.index))
+        if attempt.is_interrupted and not attempt.has_returned:
+            self._ledger.ended(job, is_interrupted=True)
+            self.tell(runs.Ended(job, retry_s=0))
+            return
+        self._ledger.ended(job, is_interrupted=False)
+        if attempt.has_returned:
+            self._ledger.succeeded(job)
+        else:
+            self._ledger.failed(job, attempt.count, attempt.run.backoff_s)
         if error is None and not attempt.has_returned and not self._draining:
             text = "the process of %s has ended, and is started again in %g s: %s"
             log.error(text, attempt.call.title, attempt.run.backoff_s, ReasonText(reason))
@@ -334,11 +387,13 @@ class Runner(Driver):
         self.tell(runs.Ended(job, None if attempt.has_returned else attempt.run.backoff_s))
 
 
-async def _call(attempt: _Attempt) -> None:
+async def _call(attempt: _Attempt, noted: asyncio.Future[None], is_present: Callable[[], bool]) -> None:
+    await noted
+    if not is_present():  # It was cancelled or replaced meanwhile.
+        attempt.is_interrupted = True
+        return
     try:
-        result = attempt.call.function()
-        if isawaitable(result):
-            await result
+        await as_attempt(attempt.count.failures + 1, _call_function(attempt.call))
         attempt.call.returned()
         attempt.has_returned = True
     except (Exception, SystemExit) as error:
@@ -347,6 +402,12 @@ async def _call(attempt: _Attempt) -> None:
         attempt.error = error
         text = "%s has failed, and is tried again in %g s: %r"
         log.error(text, attempt.call.title, attempt.run.backoff_s, error, exc_info=user_traceback(error))
+
+
+async def _call_function(call: Call) -> None:
+    result = call.function()
+    if isawaitable(result):
+        await result
 
 
 def _offer(kind: str) -> Atom:

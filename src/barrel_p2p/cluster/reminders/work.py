@@ -34,10 +34,12 @@ class Call(Struct, frozen=True):
     """A call of the user's function. ``returned`` records that it is done.
 
     Attributes:
+        run: The same number in each attempt, and another one for the next reminder or planned time.
         slow_s: The duration after which the call is logged as slow.
     """
 
     title: str
+    run: int
     function: Callable[[], Any]
     returned: Callable[[], None]
     slow_s: float | None = None
@@ -95,7 +97,8 @@ class Handler(Work):
             return self._function(own_key, own_payload, token(entry))
 
         self._copy.begun.add(entry)
-        return Call(f"the reminder {shown(key, 200)}", function, partial(self._copy.remove_done, key, token(entry)))
+        returned = partial(self._copy.remove_done, key, token(entry))
+        return Call(f"the reminder {shown(key, 200)}", token(entry), function, returned)
 
 
 class Schedule(Work):
@@ -164,7 +167,8 @@ class Schedule(Work):
             log.warning(text, self._name, self.times.local(first), time)
         title = f"the run of {time} of the schedule {self._name!r}"
         slow_s = max(SLOW_PERIODS * (self.times.after(run) - run) / 1000, MIN_SLOW_S)
-        return Call(title, partial(self._function, time), partial(self._record, since_ms, max(run, done_ms)), slow_s)
+        returned = partial(self._record, since_ms, max(run, done_ms))
+        return Call(title, run, partial(self._function, time), returned, slow_s)
 
     def _changed_at(self, spans: list[Span], wall_ms: int) -> int:
         """The time after which this node's timetable counts, if the first span was written by another timetable.

@@ -10,7 +10,8 @@ must not keep it from ending, so it leaves more and more calls to its successor:
    streams.
 
 Calls that wait for their ``max_concurrency`` are left to the successor too, unless a call of another name is open.
-The casts of concurrent methods are finished like calls, but begin only while a caller of step 1 waits.
+Concurrent reminders and the casts of concurrent methods are finished like calls, but begin only while a caller of
+step 1 waits.
 """
 
 from __future__ import annotations
@@ -66,6 +67,7 @@ class Draining(EntityProcess, Protocol):
 class DrainingHost(Protocol):
     context: ServiceContext
     drain_timeout: float
+    concurrent_reminders: bool
 
     def tell(self, event: events.Event) -> None: ...
     def kill(self, entity: Any) -> None: ...
@@ -126,8 +128,9 @@ class Drain:
             return TIMEOUT
 
     def _takes(self, message: Any, slow_names: set[str]) -> bool:
-        if self._is_concurrent_cast(message):
-            return self._step is _Step.ALL_CALLS and any(ref != CASTS for ref in self._awaited)
+        if self._is_concurrent_cast(message) or self._is_concurrent_reminder(message):
+            has_caller = any(ref != CASTS and name != REMIND for ref, name in self._awaited.items())
+            return self._step is _Step.ALL_CALLS and has_caller
         if self._step is _Step.ALL_CALLS:
             return True
         call = call_in(message)
@@ -145,6 +148,10 @@ class Drain:
             return False
         method = methods_of(type(self._entity.server)).get(name_in(message[2]))
         return method is not None and method.concurrent
+
+    def _is_concurrent_reminder(self, message: Any) -> bool:
+        call = call_in(message) if self._host.concurrent_reminders else None
+        return call is not None and call.name == REMIND
 
     def _advance(self) -> bool:
         """Note which calls have ended. Return whether the process must look at its mailbox again."""

@@ -19,6 +19,7 @@ from barrel_p2p.entities.hosting import events
 from barrel_p2p.entities.hosting.health import Health
 from barrel_p2p.entities.hosting.idle import IdleChecks
 from barrel_p2p.entities.hosting.machine import Host
+from barrel_p2p.entities.hosting.notices import ReminderNotices
 from barrel_p2p.entities.hosting.process import FAILED, EntityLoop, is_for_successor
 from barrel_p2p.entities.hosting.timers import LeftTimers, OwnTimers
 from barrel_p2p.entities.hosts.probes import StoreProbe
@@ -34,7 +35,7 @@ from barrel_p2p.entities.reminders.own import OwnReminders, may_remind
 from barrel_p2p.entities.routing.probes import Pongs
 from barrel_p2p.entities.routing.router import Router
 from barrel_p2p.entities.routing.routes import Moved
-from barrel_p2p.entities.wire import OVERLOADED, SendTo
+from barrel_p2p.entities.wire import FOUND, OVERLOADED, SendTo
 from barrel_p2p.errors import DecodeError, StateUnavailable
 from barrel_p2p.migrations.entity_reminders import MakeMigration
 from barrel_p2p.process.isolation import Isolation
@@ -101,6 +102,8 @@ class HostDriver(Driver):
         self._runtime = context.runtime
         self._isolation = Isolation(context.codec, f"an entity of {kind!r}")
         self.drain_timeout = options.drain_timeout
+        self.concurrent_reminders = options.concurrent_reminders
+        self.notices = ReminderNotices(context, send, machine.readers)
         self._entities: dict[Hashable, EntityLoop] = {}
         self._entity_ended = asyncio.Event()
         self.states = states
@@ -131,6 +134,7 @@ class HostDriver(Driver):
         self.health.stop()
         self._idle_checks.close()
         self._pongs.close()
+        self.notices.close()
         self._waits.stop()
         self.timers.stop()
         self.states.stop()
@@ -158,6 +162,8 @@ class HostDriver(Driver):
                     _, keys, _ = message
                     self.health.starts_refused(keys)
                 self._send(peer, message)
+                if self.notices.slow and message[0] == FOUND:
+                    self.notices.tell(peer, Key(message[1]))
             case events.Pass(key, asker, deadline):
                 self._router.pass_question(self.kind, key, asker, deadline)
             case events.Fetch(key):

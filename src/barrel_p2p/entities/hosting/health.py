@@ -20,6 +20,7 @@ from msgspec import Struct
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.hosting.problems import Line, Problem, Problems, What
 from barrel_p2p.entities.keys import Key, log_fields, text_of
+from barrel_p2p.entities.record.record import Reminder
 from barrel_p2p.entities.request import read_call
 from barrel_p2p.errors import CallTimeout, NodeDown, NoProc, Refused
 from barrel_p2p.metrics import instruments
@@ -38,6 +39,7 @@ from barrel_p2p.support.shown import printable, shown
 
 STUCK_S: Final = 10.0  # How long a method may block its key before it counts as stuck: twice the default timeout.
 LATE_S: Final = 60.0  # The delay from which a reminder is reported as late. A failover takes less.
+FEW_SUSPECTS: Final = 3  # Few reminders reach this number of crashes, so each gets its log line.
 MAX_STUCK: Final = 100  # The most stuck entities that are listed, oldest first.
 BUSIEST: Final = 5  # The length of the list of busiest keys.
 RATE_S: Final = 1.0  # The shortest period over which call rates are measured.
@@ -62,12 +64,13 @@ class _Method(Struct, gc=False):
 class Activity(Subject):
     """What one entity does. It is the label of the entity's process."""
 
-    __slots__ = ("began", "has_crashed", "health", "key", "method", "span", "taken")
+    __slots__ = ("began", "has_crashed", "health", "key", "method", "reminder", "span", "taken")
 
     def __init__(self, health: Health, key: Key) -> None:
         self.health = health
         self.key = key
         self.method = health.starting
+        self.reminder = ""  # The name of the latest reminder.
         self.began = 0.0
         self.span: Span | None = None
         self.has_crashed = False
@@ -75,6 +78,11 @@ class Activity(Subject):
 
     def __str__(self) -> str:
         return f"{self.health.kind} {text_of(self.key.term)}"
+
+    def callback(self) -> str:
+        """The running callback, with the name of its reminder."""
+        name = self.method.name
+        return f"{name}({text_of(self.reminder)})" if name == REMINDER else name
 
     def fields(self) -> dict[str, str]:
         return log_fields(self.health.kind, self.key, self.method.name)
@@ -280,7 +288,7 @@ class Health:
     def crashed(self, entity: ServerLoop, activity: Activity, callback: str, about: Any, why: Any) -> None:
         """A callback has raised the exception ``why``, or has returned a ``Stop`` with an abnormal reason."""
         method = _method_name(entity, read_call(about).name) if callback == CALL else callback
-        if callback == REMINDER and self._is_caused_by_stop(why):
+        if callback == REMINDER and self.is_caused_by_stop(why):
             activity.has_crashed = True  # The end of its process is neither counted nor logged.
         self._count_crash(activity)
         if isinstance(why, Stop):
@@ -327,7 +335,7 @@ class Health:
 
     def reminder_failed(self, key: Key, name: str, error: BaseException, *, has_trace: bool = True) -> None:
         """``crashed`` calls this for an exception of ``handle_reminder``. Call it for other failures."""
-        if self._is_caused_by_stop(error):
+        if self.is_caused_by_stop(error):
             line = Line(logging.INFO, "runs handle_reminder(%s) again later, because its host stops", (text_of(name),))
             self._problems.write(key, REMINDER, line)
             return
@@ -337,10 +345,25 @@ class Health:
         line = Line(logging.ERROR, "failed in handle_reminder(%s): %s", arguments, (name, _cause(error)), trace)
         self.report("reminder fails", key, REMINDER, f"{text_of(name)}: {text_of(error)}", line, name=name)
 
-    def _is_caused_by_stop(self, error: object) -> bool:
+    def reminder_crashed(self, key: Key, name: str, reminder: Reminder) -> None:
+        """This host has counted an attempt that has ended with another host."""
+        self._telemetry.count(instruments.REMINDER_FAILURES, self.kind)
+        pause_s = max(reminder.retry_ms - self._context.calendar.wall_ms(), 0) / 1000
+        detail = f"{text_of(name)}: attempt {reminder.failures} ended with its host"
+        text = "lost its host in attempt %d of handle_reminder(%s), which runs again in %.0f s"
+        if reminder.crashes > 1:
+            text += ". This reminder may kill its hosts: let it give up if attempt() is too high"
+        line = Line(logging.WARNING, text, (reminder.failures, text_of(name), pause_s), (name, reminder.failures))
+        self._problems.note("reminder fails", key, REMINDER, detail, name=name)
+        if reminder.crashes < FEW_SUSPECTS:
+            self._problems.log("reminder fails", key, REMINDER, line)
+        else:
+            self._problems.write(key, REMINDER, line)
+
+    def is_caused_by_stop(self, error: object) -> bool:
         """Other hosts and replicas may stop with this host. If the fault lasts, the reminder's next host reports it."""
         if isinstance(error, BaseExceptionGroup):
-            return all(map(self._is_caused_by_stop, error.exceptions))
+            return all(map(self.is_caused_by_stop, error.exceptions))
         return self._is_stopping and isinstance(error, (CallTimeout, NodeDown, NoProc))
 
     def reminder_done(self, key: Key, name: str) -> None:
@@ -360,6 +383,8 @@ class Health:
         for activity, age in islice(self._watch.stuck(), MAX_STUCK):
             entity = self._busy[activity]
             detail = f"waits at {_waits_at(entity)[-1].rpartition('/')[2]}; mailbox: {entity.process.queued}"
+            if activity.method.name == REMINDER:
+                detail = f"{text_of(activity.reminder)}: {detail}"
             stuck.append(Problem("stuck", activity.key, activity.method.name, detail, now - age, now))
         return stuck + self._problems.listed()
 
@@ -385,8 +410,10 @@ class Health:
     def _warn_stuck(self, activity: Activity) -> None:
         entity = self._busy[activity]
         method = activity.method.name
-        text = "is stuck in %s for %.0f s (mailbox: %d). `barrel entities restart` ends it. It waits at\n%s"
-        arguments = (method, self._clock() - activity.began, entity.process.queued, "\n".join(_waits_at(entity)))
+        text = "is stuck in %s for %.0f s (mailbox: %d). `barrel entities restart` ends it. %sIt waits at\n%s"
+        advice = "The option concurrent_reminders lets calls run meanwhile. " if method == REMINDER else ""
+        stack = "\n".join(_waits_at(entity))
+        arguments = (activity.callback(), self._clock() - activity.began, entity.process.queued, advice, stack)
         self._problems.log("stuck", activity.key, method, Line(logging.WARNING, text, arguments))
 
 

@@ -163,6 +163,11 @@ class Host(TableMachine[events.Event, events.Action]):
         """The keys whose processes run here."""
         return [process.key.term for process in list(self._processes.values()) if process.pid is not None]
 
+    def readers(self, key: Key) -> list[Atom]:
+        """The nodes that know the pid of a key."""
+        process = self._processes.get(key.id)
+        return [] if process is None else list(process.readers)
+
     def count_wanted(self) -> int:
         """How many keys wait for a process."""
         return len(self._wanted)

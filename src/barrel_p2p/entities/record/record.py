@@ -39,11 +39,26 @@ class Reminder(Struct, frozen=True, array_like=True, gc=False):
 
     ``nonce`` tells reminders with one name and time apart. A stored reminder may lack it. Its bits are
     inverted if the reminder has come from the former row of its key, from which its idempotency keys derive.
+
+    The other fields count its attempts, see ``reminders.attempts``. A host of 0.12.0 ignores them, and drops them.
+
+    Attributes:
+        failures: The runs that have raised, or have ended with their host. ``crashes`` are the latter.
+        retry_ms: The end of its backoff.
+        runner: The host that may be running it, or 0.
     """
 
     at_ms: int
     payload: bytes = b""
     nonce: int = 0
+    failures: int = 0
+    crashes: int = 0
+    retry_ms: int = 0
+    runner: int = 0
+
+    @property
+    def due_ms(self) -> int:
+        return max(self.at_ms, self.retry_ms)
 
     @property
     def has_moved(self) -> bool:
@@ -60,7 +75,8 @@ class Reminder(Struct, frozen=True, array_like=True, gc=False):
         return replace(self, at_ms=self.at_ms - HOLD_MS) if self.at_ms > HOLD_MS // 2 else self
 
     def held(self) -> Reminder:
-        return replace(self, at_ms=self.released().at_ms + HOLD_MS)
+        """The host that it had in the backup has not crashed."""
+        return replace(self, at_ms=self.released().at_ms + HOLD_MS, runner=0)
 
 
 class Reply(Struct, frozen=True, array_like=True, gc=False):
@@ -204,7 +220,7 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
         """When a reminder runs next, holds age or must be released, or a record with only replies can be deleted."""
         times = []
         if self.reminders or self.holds:
-            times += [reminder.at_ms for reminder in self.reminders.values()]
+            times += [reminder.due_ms for reminder in self.reminders.values()]
             times += [listed.due_ms for listed in self.holds.values() if not self.may_run_again(listed)]
         elif self.replies and not self.state:
             times.append(max([reply.until_ms for reply in self.replies.values()]))

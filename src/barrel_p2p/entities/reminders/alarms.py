@@ -12,27 +12,27 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Container
-from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from heapq import heapify, heappop, heappush
-from typing import Final
+from typing import Any, Final
 
 from msgspec import Struct
 
+from barrel_p2p.cluster.reminders.attempts import SUSPECTS_AT_ONCE, TURN_S, suspicion
 from barrel_p2p.entities.atomic.holds import Holds
 from barrel_p2p.entities.hosts.views import Views
 from barrel_p2p.entities.keys import Key, describe, term_of
 from barrel_p2p.entities.record import record as records
-from barrel_p2p.entities.record.record import Edit, Record, Reminder
+from barrel_p2p.entities.record.record import Edit, Record, Reminder, ReminderId
 from barrel_p2p.entities.record.store import StateStore
+from barrel_p2p.entities.reminders.attempts import RETRY, retry_ms
 from barrel_p2p.entities.request import REMIND
 from barrel_p2p.errors import CallError, StaleEpoch, StateUnavailable
 from barrel_p2p.process.call import GEN_CALL, gen_call
 from barrel_p2p.process.names import entity
 from barrel_p2p.storage import due
 from barrel_p2p.storage.contract import PARTS
-from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 
@@ -45,13 +45,13 @@ MAX_TIMES: Final = 50_000  # The number of due times in memory (some 10 MB) at w
 MAX_NEW: Final = 100  # The most keys that are woken concurrently. Keys slower than ``SLOW_S`` don't count.
 SLOW_S: Final = 1.0
 MAX_RINGING: Final = 10_000
-RETRY: Final = Backoff(1.0, 300.0)  # The backoff after a reminder has failed.
-JITTER: Final = 0.25  # A retry comes early by up to this fraction. Two reminders that block each other drift apart.
 MAX_FAILING: Final = 100_000  # The most keys with a backoff. Further keys are retried at each search.
 
 
 class _Failure(Struct, frozen=True, gc=False):
-    reminder: Reminder
+    """A call that has failed. The record has a backoff only if the handler has run, and the store has worked."""
+
+    reminder: ReminderId
     backoff_s: float
     until_ms: int
 
@@ -80,6 +80,7 @@ class Alarms:
         self._deferred: dict[bytes, int] = {}  # These ringing rows have become due again.
         self._new: set[bytes] = set()
         self._failures: dict[bytes, dict[str, _Failure]] = {}
+        self._turns = {level: asyncio.Semaphore(most) for level, most in SUSPECTS_AT_ONCE.items()}
         self._timers = Timers(states.context.calendar)
         self._searching: asyncio.Task[None] | None = None
         self._is_on = False
@@ -233,7 +234,7 @@ class Alarms:
         except Exception as error:  # the store may be the user's
             if not isinstance(error, (StateUnavailable, StaleEpoch)):
                 log.error("the reminders of %s can't run: %r", describe(states.kind, row), error)
-            self.written(row, self._retry_ms(SEARCH_S))
+            self.written(row, retry_ms(self._context, SEARCH_S))
         finally:
             del self._ringing[row]
             self._timers.cancel(row)
@@ -250,10 +251,6 @@ class Alarms:
         embedded = self._states.embedded
         return embedded is None or not embedded.may_be_split()
 
-    def _retry_ms(self, backoff_s: float) -> int:
-        seconds = backoff_s * self._context.rng.uniform(1 - JITTER, 1)
-        return self._context.calendar.wall_ms() + round(1000 * seconds)
-
     def _take_failures(self, row: bytes, remaining: Container[str]) -> dict[str, _Failure]:
         failures = self._failures.pop(row, {})
         for name in failures:
@@ -266,20 +263,20 @@ class Alarms:
         context, reminders = self._context, record.reminders
         to = entity(self._states.kind, context.codec.decode_stored(record.key) if record.key else term_of(row))
         before = self._take_failures(row, reminders)
-        failures = {name: each for name, each in before.items() if reminders.get(name) == each.reminder}
+        failures = {name: each for name, each in before.items() if _has(record, each.reminder)}
         later: list[int] = []
         for name, reminder in sorted(reminders.items(), key=lambda item: item[1].at_ms):
             failure = failures.get(name)
-            if (due_ms := reminder.at_ms if failure is None else failure.until_ms) > context.calendar.wall_ms():
+            due_ms = reminder.due_ms if failure is None else max(reminder.due_ms, failure.until_ms)
+            if due_ms > context.calendar.wall_ms():
                 later.append(due_ms)
                 continue
             began = context.now()
-            with suppress(CallError):  # The entity has reported it, or its node has died.
-                await gen_call(GEN_CALL, to, (REMIND, name), None, context.runtime)
+            if await self._call_in_turn(row, to, name, reminder):
                 failures.pop(name, None)
                 continue
             backoff_s = RETRY.after(0 if failure is None else failure.backoff_s)
-            failures[name] = _Failure(reminder, backoff_s, self._retry_ms(backoff_s))
+            failures[name] = _Failure(reminder.id(name), backoff_s, retry_ms(context, backoff_s))
             later.append(failures[name].until_ms)
             # It may have waited for an entity that waits for this one. Their next reminders must not begin together.
             await context.sleep(context.rng.uniform(0, min(context.now() - began, RETRY.first)))
@@ -290,3 +287,30 @@ class Alarms:
             return
         if later:
             self._add(row, min(later))
+
+    async def _call_in_turn(self, row: bytes, to: Any, name: str, reminder: Reminder) -> bool:
+        """The suspects of crashes take turns. A reminder with a note needs none, because its crash is only counted."""
+        level = suspicion(reminder.crashes)
+        if level is None or reminder.runner:
+            return await self._call(to, name)
+        turns, timer = self._turns[level], ("turn", row)
+        self._make_way(row)
+        await turns.acquire()
+        self._timers.start(timer, TURN_S, turns.release)
+        try:
+            return not self._is_ours(row) or await self._call(to, name)
+        finally:
+            if timer in self._timers:
+                self._timers.cancel(timer)
+                turns.release()
+
+    async def _call(self, to: Any, name: str) -> bool:
+        try:
+            await gen_call(GEN_CALL, to, (REMIND, name), None, self._context.runtime)
+        except CallError:  # The entity has reported it, or its node has died.
+            return False
+        return True
+
+
+def _has(record: Record, id_: ReminderId) -> bool:
+    return id_.name in record.reminders and record.reminders[id_.name].id(id_.name) == id_

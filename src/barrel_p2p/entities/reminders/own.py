@@ -1,27 +1,36 @@
 """What the process of an entity does with its reminders: it sets, cancels and runs them.
 
 A reminder stays in the record until ``handle_reminder`` has returned. The process checks its record first, so a call
-that is repeated or outdated does nothing.
+that is repeated or outdated does nothing. Then it notes the run in the record (``attempts``). Only the rest of a run
+may happen beside other messages.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
 from typing import Any, Final, Protocol
 
-from msgspec.structs import astuple
+from msgspec import Struct
+from msgspec.structs import astuple, replace
 
+from barrel_p2p.cluster.reminders.attempts import as_attempt
 from barrel_p2p.cluster.reminders.copy import MAX_PAYLOAD
 from barrel_p2p.cluster.reminders.timetable import advice_for
 from barrel_p2p.entities.atomic.holds import Holds
 from barrel_p2p.entities.atomic.running import EntityProcess, Run
 from barrel_p2p.entities.keys import Key, stored_key
-from barrel_p2p.entities.record.record import Record, Reminder
+from barrel_p2p.entities.record.record import Change, Record, Reminder
 from barrel_p2p.entities.record.schema import parameter_converter, takes
 from barrel_p2p.entities.record.store import StateStore
-from barrel_p2p.entities.request import REMIND
+from barrel_p2p.entities.reminders.attempts import Attempts
+from barrel_p2p.entities.request import REMIND, Call
 from barrel_p2p.errors import BarrelError, Refused
 from barrel_p2p.migrations.entity_reminders import ReminderMigration
+from barrel_p2p.process.process import RUNNING
+from barrel_p2p.process.reasons import is_orderly
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.servers.results import Stop
 from barrel_p2p.term import stored
@@ -48,7 +57,26 @@ class Health(Protocol):
 
     def reminder_late(self, key: Key, name: str, seconds: float, /) -> None: ...
     def reminder_failed(self, key: Key, name: str, error: BarrelError, /, *, has_trace: bool = ...) -> None: ...
+    def reminder_crashed(self, key: Key, name: str, reminder: Reminder, /) -> None: ...
     def reminder_done(self, key: Key, name: str, /) -> None: ...
+
+
+class Reminded(EntityProcess, Protocol):
+    """What reminders need of their process. ``EntityLoop`` describes the members."""
+
+    @property
+    def is_leaving(self) -> bool: ...
+    def run_reminder(self, call: Call, work: Callable[[], Awaitable[Any]]) -> Awaitable[Any]: ...
+    def call_reminder(self, *arguments: Any) -> Awaitable[Any]: ...
+
+
+class _Attempt(Struct):
+    """``reminder`` is the very object that the record has, until somebody replaces or cancels the reminder."""
+
+    name: str
+    reminder: Reminder
+    run: Run
+    is_excused: bool = False  # The stop of its host has made it fail.
 
 
 class OwnReminders:
@@ -61,11 +89,15 @@ class OwnReminders:
         self._holds = holds
         # These reminders of ``init`` wait for a due one of their name, each with its seconds and payload.
         self._postponed: dict[EntityProcess, dict[str, tuple[float, bytes]]] = {}
+        self._attempts = Attempts(states.context)
+        self._running: dict[EntityProcess, _Attempt] = {}
+        self._failed: dict[EntityProcess, Run] = {}  # until ``settle``
 
     def forget(self, entity: EntityProcess) -> None:
         self._postponed.pop(entity, None)
+        self._failed.pop(entity, None)
 
-    async def set(self, entity: EntityProcess, name: Any, seconds: Any, payload: Any) -> None:
+    async def set(self, entity: Reminded, name: Any, seconds: Any, payload: Any) -> None:
         server = entity.server
         if not may_remind(type(server)):
             raise TypeError(f"{server._title} sets a reminder, but has no `async def handle_reminder(self, name)`")
@@ -80,7 +112,7 @@ class OwnReminders:
                 raise ValueError(f"the payload of a reminder takes {len(data)} bytes, and may take {MAX_PAYLOAD}")
         await self._set(entity, name, seconds, data)
 
-    async def _set(self, entity: EntityProcess, name: str, seconds: float, payload: bytes) -> None:
+    async def _set(self, entity: Reminded, name: str, seconds: float, payload: bytes) -> None:
         """``init`` replaces no due reminder. That one may have woken the entity, and would never run."""
         await entity.lease.require_records()
         if entity.is_starting and await self._is_due(entity, name):
@@ -88,7 +120,8 @@ class OwnReminders:
             return
         self._postponed.get(entity, {}).pop(name, None)
         at_ms = self._context.calendar.wall_ms() + round(seconds * 1000)
-        reminder = Reminder(at_ms, payload, self._context.rng.getrandbits(63))
+        runner = self._attempts.runner if seconds <= 0 and not entity.is_leaving else 0
+        reminder = Reminder(at_ms, payload, self._context.rng.getrandbits(63), runner=runner)
         key = stored_key(self._context, entity.key)
         await entity.change(lambda record: record.with_reminder(key, name, reminder))
 
@@ -108,44 +141,128 @@ class OwnReminders:
 
     # --- running ------------------------------------------------------------------------------------------------------
 
-    async def handle(self, entity: EntityProcess, request: tuple[Any, ...]) -> Any:
+    async def handle(self, entity: Reminded, call: Call) -> Any:
         """Answer the call that says that a reminder is due."""
-        name = request[1]
-        if len(request) != 2 or not isinstance(name, str):
+        name = call.request[1]
+        if len(call.request) != 2 or not isinstance(name, str):
             return Refused("this is not a reminder")
+        if entity in self._running:  # Two hosts may wake an entity that moves.
+            return Refused("another reminder is running")
         try:
-            result = await self._run_if_due(entity, name)
-        except BarrelError as error:  # of the store or the payload; the entity can go on
-            self._health.reminder_failed(entity.key, name, error, has_trace=False)
-            return Refused(str(error))
-        if isinstance(result, Refused):
-            self._health.reminder_failed(entity.key, name, result)
-            return result
-        self._health.reminder_done(entity.key, name)
-        return Stop(result.reason, DONE) if isinstance(result, Stop) else DONE
+            reminder = await self._begin_if_due(entity, name)
+        except BarrelError as error:
+            return self._refuse(entity, name, error)
+        if reminder is None:
+            return DONE
+        return await entity.run_reminder(call, partial(self._run, entity, name, reminder))
 
-    async def _run_if_due(self, entity: EntityProcess, name: str) -> Any:
+    def _refuse(self, entity: Reminded, name: str, error: BarrelError) -> Refused:
+        """The store or the payload has failed. The entity can go on."""
+        self._health.reminder_failed(entity.key, name, error, has_trace=False)
+        return Refused(str(error))
+
+    async def _begin_if_due(self, entity: Reminded, name: str) -> Reminder | None:
+        """Return the reminder if it may run now. The store has then confirmed the claim, and has the run's note."""
         if self._migration.is_pending:
             await self._migration.move(entity.key, name, entity.write)
-        reminder = (await entity.record(max_age_s=0)).reminders.get(name)
-        if reminder is None or reminder.at_ms > self._context.calendar.wall_ms():
-            if not entity.lease.is_stored:  # the store would go on finding the reminder
-                await entity.write(lambda record: record)
+        record = await entity.record()
+        reminder = record.reminders.get(name)
+        if reminder is None or reminder.due_ms > self._context.calendar.wall_ms():
+            await self._confirm(entity)
+            if reminder is None or not reminder.failures:
+                self._health.reminder_done(entity.key, name)
             return None
-        is_first = entity.lease.inherited.get(name) != reminder
+        if self._attempts.has_crashed(reminder):
+            counted = self._attempts.after_crash(reminder)
+            await entity.write(_updating(record, {name: counted}))
+            self._health.reminder_crashed(entity.key, name, counted)
+            return None
+        begun = self._attempts.begun(entity.key, name, reminder)
+        if begun == reminder:
+            begun = reminder
+            await self._confirm(entity)
+        else:
+            await entity.write(_updating(record, {name: begun}))
+        return begun if entity.lease.latest.reminders.get(name) is begun else None
+
+    async def _confirm(self, entity: Reminded) -> None:
+        """Make sure that the store has the record as this process knows it."""
+        if entity.lease.is_stored:
+            await entity.record(max_age_s=0)
+        else:
+            await entity.write(lambda record: record)
+
+    async def _run(self, entity: Reminded, name: str, reminder: Reminder) -> Any:
+        """Return the answer to the call. Raises ``Stop`` if the handler has crashed."""
         reminder_id = reminder.id(name)
+        inherited = entity.lease.inherited.get(name)
+        is_first = inherited is None or inherited.id(name) != reminder_id
         run = Run(entity, astuple(reminder_id), is_first, reminder=reminder_id)
         if reminder.has_moved:
             run.former_row = next(iter(entity.key.former_rows()), None)
+        attempt = self._running[entity] = _Attempt(name, reminder, run)
+        try:
+            result = await self._try(entity, attempt)
+            if isinstance(result, Refused):
+                await self.settle(entity)
+                return result
+            await self._remove(entity, attempt)
+        except BarrelError as error:
+            return self._refuse(entity, name, error)
+        finally:
+            del self._running[entity]
+        self._health.reminder_done(entity.key, name)
+        return Stop(result.reason, DONE) if isinstance(result, Stop) else DONE
+
+    async def _try(self, entity: Reminded, attempt: _Attempt) -> Any:
+        """Call the handler, and count its failure. ``settle`` stores that."""
+        name, reminder, run = attempt.name, attempt.reminder, attempt.run
         try:
             with self._holds.running(run):
-                result = await run.perform(self._run(entity, name, reminder))
-        except Stop:  # The handler has crashed.
-            await self._holds.failed(run)
+                handler = as_attempt(reminder.failures + 1, self._call_handler(entity, name, reminder))
+                result = await run.perform(handler)
+            if isinstance(result, Refused):
+                self._health.reminder_failed(entity.key, name, result)
+        except Stop:
+            self._count_failure(entity, attempt)
             raise
+        except asyncio.CancelledError:  # Only an exit signal can be the fault of the run, as from a linked worker.
+            if entity.process.status != RUNNING and not is_orderly(entity.process.exit_reason):
+                self._attempts.failed(entity.key, name, reminder)
+            raise
+        except BarrelError as error:
+            result = self._refuse(entity, name, error)
         if isinstance(result, Refused):
+            self._count_failure(entity, attempt)
+        return result
+
+    def _count_failure(self, entity: Reminded, attempt: _Attempt) -> None:
+        self._failed[entity] = attempt.run
+        if not attempt.is_excused:
+            self._attempts.failed(entity.key, attempt.name, attempt.reminder)
+
+    def excuse(self, entity: Reminded) -> None:
+        """The running reminder fails because its host stops, which counts as no attempt."""
+        if entity in self._running:
+            self._running[entity].is_excused = True
+
+    async def settle(self, entity: Reminded) -> None:
+        """Store what has failed. A process that leaves also takes back its notes, which would count as crashes."""
+        run = self._failed.pop(entity, None)
+        if run is not None:
             await self._holds.failed(run)
-            return result
+        record = entity.lease.latest
+        if not record.reminders or not (entity.lease.is_stored or entity.is_leaving):
+            return  # This write would also store the change whose write has failed.
+        changed = self._attempts.settled(entity.key, record, leaves=entity.is_leaving)
+        if changed:
+            with suppress(Exception):  # The store may be the user's. This host remembers the failure.
+                await entity.lease.write(_updating(record, changed))
+                for name, reminder in changed.items():
+                    self._attempts.forget(entity.key, name, reminder)
+
+    async def _remove(self, entity: Reminded, attempt: _Attempt) -> None:
+        name, reminder, run = attempt.name, attempt.reminder, attempt.run
 
         def without_it(record: Record) -> Record:
             return record.without_reminder(name) if record.reminders.get(name) is reminder else record
@@ -156,9 +273,9 @@ class OwnReminders:
             await entity.write(self._holds.with_list(run, without_it))
         run.is_stored = True
         self._holds.finished(run)
-        return result
+        self._attempts.forget(entity.key, name, reminder)
 
-    async def _run(self, entity: EntityProcess, name: str, reminder: Reminder) -> Any:
+    async def _call_handler(self, entity: Reminded, name: str, reminder: Reminder) -> Any:
         self._health.reminder_late(entity.key, name, (self._context.calendar.wall_ms() - reminder.at_ms) / 1000)
         function, arguments = type(entity.server).handle_reminder, list[Any]((name,))
         if reminder.payload:
@@ -170,10 +287,20 @@ class OwnReminders:
             )
         elif not takes(function, 1):
             arguments.append(None)
-        result = await entity._callback("handle_reminder", *arguments)  # It reports an exception.
+        result = await entity.call_reminder(*arguments)  # It reports an exception.
         if name in self._postponed.get(entity, {}) and not isinstance(result, Refused):
             await self._set(entity, name, *self._postponed[entity][name])
         return result
+
+
+def _updating(record: Record, changed: dict[str, Reminder]) -> Change:
+    """Replace reminders of a record, unless another task replaces or cancels them first."""
+
+    def update(latest: Record) -> Record:
+        kept = {name: new for name, new in changed.items() if latest.reminders.get(name) is record.reminders[name]}
+        return replace(latest, reminders={**latest.reminders, **kept})
+
+    return update
 
 
 def _checked(name: Any) -> str:

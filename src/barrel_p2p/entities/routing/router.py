@@ -17,14 +17,14 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.acks import Acks
 from barrel_p2p.entities.atomic.caller import AtomicCalls
 from barrel_p2p.entities.atomic.verdicts import NOT_RUNNING
-from barrel_p2p.entities.keys import Key, id_of, log_fields
+from barrel_p2p.entities.keys import Key, id_of, log_fields, text_of
 from barrel_p2p.entities.overload.limiter import FREE_CALLS, Limiter
 from barrel_p2p.entities.routing import routes
 from barrel_p2p.entities.routing.calls import call_entity
 from barrel_p2p.entities.routing.failures import CallFailures
 from barrel_p2p.entities.routing.probes import Probes
 from barrel_p2p.entities.routing.routes import Routes
-from barrel_p2p.entities.wire import FIND, FIND_ALL, MAX_BYTES, MAX_KEYS, PING, PONG, PeerLost, read, to_ms
+from barrel_p2p.entities.wire import FIND, FIND_ALL, MAX_BYTES, MAX_KEYS, PING, PONG, REMINDING, PeerLost, read, to_ms
 from barrel_p2p.errors import (
     BarrelError,
     CallError,
@@ -44,6 +44,7 @@ from barrel_p2p.process.reasons import NOCONNECTION, TIMEOUT
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.traced import Within
 from barrel_p2p.storage.contract import PARTS
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.futures import set_exception, set_result
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.support.reason_text import reason_text, request_text
@@ -60,6 +61,7 @@ FINISH_S: Final = 2.0  # How long a stopping node waits while no entity of its m
 POLL_INTERVAL_S: Final = 0.02  # How often a stopping node checks whether these messages have left.
 OWN_FAULT_SHARE: Final = 0.25  # A timeout is this node's fault if it reads answers late by this share of it.
 PROBE_S: Final = 2.0  # for the transport of a silent host. It allows a few lost packets.
+MAX_NAME: Final = 200  # The characters of a reminder's name that an error shows.
 MAX_LOGGED: Final = 10  # The number of lost messages that are logged one by one.
 
 Send = Callable[[str, Atom, Any], None]
@@ -116,6 +118,8 @@ class Router(Driver, Resolver):
         self._limiter = Limiter(context, self)
         self._probes = Probes(context, send)
         self._lookups: dict[asyncio.Future[Pid], None] = {}  # These calls wait for a pid.
+        # These reminders hold up their entities. An entry stays until its host takes it back, or is lost.
+        self._reminders: dict[routes.Id, tuple[Atom, str]] = {}
         self.acks = Acks(context, self.known_pid, owner, send)
         self.atomic = AtomicCalls(context, self.acks)
         self._snapshots = Isolation(context.codec, None)  # the sender may change a key or a message while it waits
@@ -188,7 +192,12 @@ class Router(Driver, Resolver):
         if pid is not None and not self.is_limiting():
             self.tell(routes.Missed(kind, Key(key), pid))
         unavailable_reason = self._routes.unavailable_reason(kind, Key(key), self._context.now())
-        return None if unavailable_reason is None else StateUnavailable(TIMEOUT, f"{text}: {unavailable_reason}")
+        if unavailable_reason is not None:
+            return StateUnavailable(TIMEOUT, f"{text}: {unavailable_reason}")
+        if (held := self._reminders.get(id_of(name))) is not None:
+            why = f"its calls wait for the reminder {text_of(held[1])}, unless it has the option concurrent_reminders"
+            return CallTimeout(TIMEOUT, f"{text}: {why}")
+        return None
 
     def _not_found(self, kind: str, key: Key, timeout: float) -> CallTimeout:
         what, owner = f"entity({kind!r}, {key!r}) didn't run within {timeout} s", self._owner(kind, key.part, None)
@@ -316,10 +325,19 @@ class Router(Driver, Resolver):
             self._send(kind, peer, (PONG, checked[1]))
         elif checked is not None and checked[0] == PONG:
             self._probes.answered(peer, checked[1])
+        elif checked is not None and checked[0] == REMINDING:
+            self._note_reminder((kind, checked[1].id), peer, checked[2])
         elif checked is not None:
             self.tell(routes.Told(peer, kind, checked))
 
+    def _note_reminder(self, id: routes.Id, host: Atom, name: str) -> None:
+        if name:
+            put_newest(self._reminders, id, (host, name[:MAX_NAME]), routes.MAX_PIDS)
+        elif id in self._reminders and self._reminders[id][0] == host:
+            del self._reminders[id]
+
     def peer_lost(self, peer: Atom) -> None:
+        self._reminders = {id: held for id, held in self._reminders.items() if held[0] != peer}
         self.tell(PeerLost(peer))
 
     def give_up_on(self, node: Atom) -> None:
