@@ -177,7 +177,7 @@ async def test_ticks_are_encrypted_while_the_event_loop_is_blocked(epmd: Epmd, t
 
 def test_records_that_the_handshake_has_left_go_out_as_they_are(ca: Authority) -> None:
     files = ca.issue()
-    session = load(files["tls_cert_file"], files["tls_key_file"], ca.file).dial("shop")
+    session = load(files["tls_cert_file"], files["tls_key_file"], ca.file).config.dial("shop")
     hello = session.seal(b"")
     ours, theirs = socket.socketpair()
     settings: Any = {"fragments": True, "atom_cache": False, "max_frame": 1000, "high_water": 1000, "low_water": 100}
@@ -237,6 +237,30 @@ def test_files_that_are_deleted_after_the_start_get_no_warning(ca: Authority, ca
     for option in ("tls_key_file", "tls_cert_file"):
         renewed[option].rename(ours[option])
     assert files.current() is not first
+
+
+@pytest.mark.slow
+def test_no_beginning_of_a_chain_replaces_a_whole_one(ca: Authority, tmp_path: Path) -> None:
+    middle = Authority(tmp_path, "middle", ca)
+    ours = middle.issue()
+    chain = ours["tls_cert_file"].read_bytes() + middle.file.read_bytes()
+    ours["tls_cert_file"].write_bytes(chain)
+    files = tls_renewal.TlsFiles(ours["tls_cert_file"], ours["tls_key_file"], ca.file)
+    first = files.current()
+    for size in range(len(chain.rstrip())):
+        ours["tls_cert_file"].write_bytes(chain[:size])
+        assert files.current() is first, size
+    ours["tls_cert_file"].write_bytes(chain)
+    assert files.current() is not first
+
+
+def test_a_certificate_with_an_unknown_curve_is_refused(ca: Authority) -> None:
+    ours = ca.issue()
+    der = x509.load_pem_x509_certificate(ours["tls_cert_file"].read_bytes()).public_bytes(pem.Encoding.DER)
+    p256 = bytes.fromhex("2a8648ce3d030107")
+    ours["tls_cert_file"].write_text(ssl.DER_cert_to_PEM_cert(der.replace(p256, p256[:-1] + b"\x63")))
+    with pytest.raises(ConfigError, match=r"tls_cert_file: the certificate .* can't be used"):
+        load(ours["tls_cert_file"], ours["tls_key_file"], ca.file)
 
 
 def test_a_certificate_that_was_not_valid_yet_is_taken_later(ca: Authority, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,6 +8,7 @@ import socket
 from collections.abc import Callable
 from typing import Final
 
+from barrel_p2p.net.tcp_dial import family_of
 from barrel_p2p.support.clock import LoopClock, Timers
 from barrel_p2p.support.platform.forks import keep_from_children
 from barrel_p2p.support.platform.readers import Readers
@@ -16,6 +17,10 @@ from barrel_p2p.support.platform.sockets import address_reports, route_reports
 SETTLE_SECONDS: Final = 0.1  # one change brings several reports, and a new address comes after the old one went
 ROUTES_SETTLE_SECONDS: Final = 0.25  # a host of containers changes its routes all the time
 MAX_REPORTS: Final = 1000  # in one turn of the event loop; more than a socket's buffer holds
+#: Between equal routes, Linux may choose by the port, and each probe has another port. So many probes miss one of two
+#: sources practically never, and one of eight once in 5,000 times. A miss costs only a needless move.
+MAX_PROBES: Final = 64
+DISCARD_PORT: Final = 9
 
 
 class HostWatch:
@@ -74,20 +79,30 @@ def _discard(reports: socket.socket) -> None:
             continue
 
 
-def source_address(peer: tuple[str, int]) -> str | None:
-    """The address from which this host would send to ``peer`` now, or None if there is no way."""
-    family = socket.AF_INET6 if ":" in peer[0] else socket.AF_INET
-    with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-        probe.connect(peer)  # sends nothing
-        return str(probe.getsockname()[0])
-    return None
+def source_address(peer: tuple[str, int], *preferred: str | None) -> str | None:
+    """An address from which this host would send to ``peer`` now, or None if there is no way.
+
+    If several addresses are possible, it is the first of ``preferred`` that is among them.
+    """
+    found = [_probe(peer)]
+    while preferred and found[-1] not in (None, preferred[0]) and len(found) < MAX_PROBES:
+        found.append(_probe(peer))
+    return next((source for source in preferred if source and source in found), found[0])
 
 
 def has_address(address: str) -> bool:
-    """Whether this host still has an address."""
-    with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
+    """Whether this host still has an address. A bind is no proof, because of ``ip_nonlocal_bind``."""
+    try:
+        with socket.socket(family_of(address), socket.SOCK_DGRAM) as probe:
             probe.bind((address, 0))
-        except OSError:
-            return False
-        return True
+            probe.connect((address, DISCARD_PORT))  # IPv4 finds no route from a foreign address.
+    except OSError:
+        return False
+    return ":" not in address or _probe((address, DISCARD_PORT)) == address  # RFC 6724, section 5, rule 1
+
+
+def _probe(peer: tuple[str, int]) -> str | None:
+    with contextlib.suppress(OSError), socket.socket(family_of(peer[0]), socket.SOCK_DGRAM) as probe:
+        probe.connect(peer)  # sends nothing
+        return str(probe.getsockname()[0])
+    return None

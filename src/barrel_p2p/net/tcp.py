@@ -23,7 +23,8 @@ from barrel_p2p import _native
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.net.connection import STOPPING, Connection
 from barrel_p2p.net.tcp_connection import TcpConnection
-from barrel_p2p.net.transport import Transport, cannot_bind, listen_ip, plain_address
+from barrel_p2p.net.tcp_dial import dial_tcp
+from barrel_p2p.net.transport import NO_DESCRIPTOR, Transport, cannot_bind, listen_ip, plain_address
 from barrel_p2p.options import Options
 from barrel_p2p.support.platform.forks import keep_from_children, keep_loop_from_children
 from barrel_p2p.support.platform.sockets import error_text
@@ -117,23 +118,22 @@ class TcpTransport(Transport):
         """
         started = self.loop.time()
         where = f"{host}:{port} (TCP)"
-        sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)
         try:
-            sock.setblocking(False)
             async with asyncio.timeout(timeout):
-                await self.loop.sock_connect(sock, (host, port))
-            connection = self._adopt(sock, server_name or host)
+                sock = await dial_tcp(host, port)
+            try:
+                connection = self._adopt(sock, server_name or host)
+            except BaseException:
+                sock.close()
+                raise
         except TimeoutError:
-            sock.close()
             raise NotConnected(f"no answer from {where} within {timeout:g} s", "no_answer") from None
         except OSError as error:
-            sock.close()
+            if error.errno in NO_DESCRIPTOR:
+                raise
             refused = isinstance(error, ConnectionRefusedError)
             text = "nobody listens there" if refused else error_text(error)
             raise NotConnected(f"can't dial {where}: {text}", "unreachable" if refused else "no_answer") from error
-        except BaseException:
-            sock.close()
-            raise
         connection.setup_seconds = self.loop.time() - started
         return connection
 

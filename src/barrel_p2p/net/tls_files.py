@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable
+import re
+import shlex
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final, TypeVar
 
+import msgspec
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
@@ -20,21 +23,34 @@ from barrel_p2p.errors import ConfigError
 
 MAX_FILE: Final = 4 << 20  # bytes; the bundle of all public CAs has a twentieth of it
 
+_BEGIN: Final = b"-----BEGIN "
+_END: Final = re.compile(rb"-----END [^\r\n-]*-----")
+
 Content = TypeVar("Content")
 
 
-def load(cert_file: str | Path, key_file: str | Path, ca_file: str | Path) -> TlsConfig:
+class Loaded(msgspec.Struct, frozen=True):
+    config: TlsConfig
+    chain: Sequence[x509.Certificate]
+
+
+def load(cert_file: str | Path, key_file: str | Path, ca_file: str | Path, former: Loaded | None = None) -> Loaded:
     """Raises ConfigError, which names the option of the faulty file."""
     chain = _read("tls_cert_file", Path(cert_file), "certificate", x509.load_pem_x509_certificates)
     key = _read("tls_key_file", Path(key_file), "private key", _private_key)
     cas = _read("tls_ca_file", Path(ca_file), "certificate", x509.load_pem_x509_certificates)
-    if fault := _fault_of(chain[0]):
+    try:
+        public_key = chain[0].public_key()
+        fault = _fault_of(chain[0]) or _lost_issuer(chain, cas, former.chain if former else [])
+    except (ValueError, UnsupportedAlgorithm, x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
+        fault = f"can't be used ({error}): make a new one, with a key of RSA, ECDSA on P-256 or P-384, or Ed25519"
+    if fault:
         raise ConfigError(f"tls_cert_file: the certificate in {cert_file} {fault}", "tls_cert_file")
-    if chain[0].public_key() != key.public_key():
+    if public_key != key.public_key():
         text = f"tls_key_file: the key in {key_file} doesn't belong to the first certificate in {cert_file}"
         raise ConfigError(text, "tls_key_file")
     try:
-        return TlsConfig(
+        config = TlsConfig(
             [one.public_bytes(Encoding.DER) for one in chain],
             key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, NoEncryption()),
             [one.public_bytes(Encoding.DER) for one in cas],
@@ -45,11 +61,14 @@ def load(cert_file: str | Path, key_file: str | Path, ca_file: str | Path) -> Tl
             "2048 bits, ECDSA and Ed25519",
             "tls_cert_file",
         ) from None
+    return Loaded(config, chain)
 
 
 def _read(option: str, path: Path, what: str, parse: Callable[[bytes], Content]) -> Content:
     try:
         data = read_regular(path, MAX_FILE)
+        if _is_cut_off(data):
+            raise ConfigError(f"{path} is incomplete, because a PEM block in it has no end: write the file again")
         content = parse(data)
         if parse is _private_key:
             require_private(path)
@@ -60,11 +79,18 @@ def _read(option: str, path: Path, what: str, parse: Callable[[bytes], Content])
             raise ConfigError(f"{option} must be the path of a file, not its content", option) from None
         raise ConfigError(f"{option}: can't read {path}: {error.strerror}", option) from None
     except TypeError:
-        advice = f"remove it with `openssl pkey -in {path} -out NEW_FILE`"
+        advice = f"remove it with `openssl pkey -in {shlex.quote(str(path))} -out NEW_FILE`"
         raise ConfigError(f"{option}: the key in {path} has a password: {advice}", option) from None
     except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
         raise ConfigError(f"{option}: {path} contains no {what} in PEM format", option) from None
     return content
+
+
+def _is_cut_off(data: bytes) -> bool:
+    """The parser skips a block without an end, and would take the rest for the whole."""
+    last_line = data.rpartition(b"\n")[2]
+    ends_in_a_header = bool(last_line) and _BEGIN.startswith(last_line)
+    return ends_in_a_header or data.count(_BEGIN) > len(_END.findall(data))
 
 
 def _private_key(data: bytes) -> PrivateKeyTypes:
@@ -82,6 +108,17 @@ def _fault_of(own: x509.Certificate) -> str | None:
         return "has the version 1 of X.509: make one with a subjectAltName"
     if any(isinstance(one.value, x509.BasicConstraints) and one.value.ca for one in own.extensions):
         return "is that of a CA: let the CA sign a certificate for this node"
+    return None
+
+
+def _lost_issuer(
+    chain: Sequence[x509.Certificate], cas: Sequence[x509.Certificate], former: Sequence[x509.Certificate]
+) -> str | None:
+    """A file that ends between two certificates looks whole. But the former chain shows what is missing."""
+    issuer = chain[-1].issuer
+    intermediates = [one.subject for one in former[1:] if one.subject != one.issuer]
+    if issuer in intermediates and all(issuer != one.subject for one in (*chain, *cas)):
+        return f"lacks its intermediate certificate {issuer.rfc4514_string()}: append that to the file"
     return None
 
 

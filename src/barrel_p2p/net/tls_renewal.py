@@ -32,7 +32,7 @@ class TlsFiles:
         # The program may change its directory. Links are not resolved, because a renewal may replace them.
         self._paths = [Path(file).absolute() for file in (cert_file, key_file, ca_file)]
         self._tried = self._versions()
-        self._config = tls_files.load(cert_file, key_file, ca_file)
+        self._loaded = tls_files.load(cert_file, key_file, ca_file)
         self._retry_at = inf  # finite while the files don't load
 
     def current(self) -> TlsConfig:
@@ -41,22 +41,23 @@ class TlsFiles:
         if self._has_new_file(versions) or time.monotonic() >= self._retry_at:
             self._tried = versions
             self._reload()
-        return self._config
+        return self._loaded.config
 
     def _has_new_file(self, versions: list[_Version]) -> bool:
         """A missing file is no renewal, because a program may delete its key once the node has started."""
         return any(version not in (None, tried) for version, tried in zip(versions, self._tried, strict=True))
 
     def _reload(self) -> None:
+        cert_file, key_file, ca_file = self._paths
         try:
-            self._config = tls_files.load(*self._paths)
+            self._loaded = tls_files.load(cert_file, key_file, ca_file, self._loaded)
         except ConfigError as error:
             if self._retry_at == inf:
                 log.warning("new connections use the former TLS files until the changed ones load: %s", error)
             self._retry_at = time.monotonic() + RETRY_S
         else:
             self._retry_at = inf
-            log.info("new connections use the changed TLS files, with the certificate in %s", self._paths[0])
+            log.info("new connections use the changed TLS files, with the certificate in %s", cert_file)
 
     def _versions(self) -> list[_Version]:
         return [_version(path) for path in self._paths]

@@ -13,14 +13,25 @@ from typing import Final
 
 from barrel_p2p._native import Waiter, then_resume
 from barrel_p2p.net.discovery.lookup import Resolver, resolved
+from barrel_p2p.net.tcp_dial import dial_tcp, family_of
 from barrel_p2p.support.platform.forks import keep_from_children
-from barrel_p2p.support.platform.sockets import reset_at_close, watcher_of, writable_only_when_sent
+from barrel_p2p.support.platform.sockets import (
+    SEND_FLAGS,
+    keep_alive,
+    reset_at_close,
+    send_at_once,
+    watcher_of,
+    writable_only_when_sent,
+)
 
 LOOPBACK: Final = "127.0.0.1"
 #: Most bytes of one read. Python allocates them all before it knows how many have come.
 PIECE: Final = 64 << 10
 READS_PER_TURN: Final = 8  # of one socket, so that a fast program can't hold the event loop
 CONNECT_S: Final = 10.0  # for each address of a server; as long as ``open`` waits by default
+KEEP_ALIVE_S: Final = 15  # of silence before TCP asks whether the other end is still there; as in Go
+#: Between two looks at a socket whose input has ended. It is always readable, so no event loop can wait for its error.
+WATCH_S: Final = 5.0
 
 
 class Socket:
@@ -41,8 +52,9 @@ class Socket:
         self._waits_for_room = True
         self._write_error: OSError | None = None  # The system reports a reset only once, and a write has got it.
         connected.setblocking(False)
-        _send_at_once(connected)
+        send_at_once(connected)
         reset_at_close(connected, True)
+        keep_alive(connected, KEEP_ALIVE_S)
         keep_from_children(self)
 
     def descriptors(self) -> list[int]:
@@ -74,7 +86,7 @@ class Socket:
         rest: bytes | memoryview = data
         while True:
             try:
-                sent = self._socket.send(rest)
+                sent = self._socket.send(rest, SEND_FLAGS)
             except BlockingIOError:
                 sent = 0
             except BrokenPipeError:  # The other program had ended its direction, or a read still gets the reset.
@@ -91,6 +103,17 @@ class Socket:
         """After the last write, wait until the system has sent all bytes. A reset would drop the others."""
         writable_only_when_sent(self._socket)
         await self._until_writable()
+
+    async def until_unwritable(self) -> None:
+        """After the end of the input, wait until the socket takes no more bytes, such as after a failed keep-alive."""
+        while True:
+            await asyncio.sleep(WATCH_S)
+            try:
+                self._socket.send(b"", SEND_FLAGS)  # SO_ERROR would also report an ICMP error that TCP survives.
+            except BlockingIOError:
+                continue
+            except OSError:
+                return
 
     def end_writing(self) -> None:
         self._socket.shutdown(socket.SHUT_WR)
@@ -147,15 +170,8 @@ async def connect(host: str, port: int, resolve: Resolver) -> Socket:
 
 
 async def _connect_to(address: str, port: int) -> Socket:
-    connecting = socket.socket(_family_of(address))
-    try:
-        connecting.setblocking(False)
-        async with asyncio.timeout(CONNECT_S):
-            await asyncio.get_running_loop().sock_connect(connecting, (address, port))
-    except BaseException:
-        connecting.close()
-        raise
-    return Socket(connecting)
+    async with asyncio.timeout(CONNECT_S):
+        return Socket(await dial_tcp(address, port))
 
 
 async def listen(host: str, port: int, resolve: Resolver) -> socket.socket:
@@ -163,28 +179,10 @@ async def listen(host: str, port: int, resolve: Resolver) -> socket.socket:
     address, *_ = await _addresses_of(host, resolve)
     serves_both = address == "::" and socket.has_dualstack_ipv6()  # as a node does
     listener = socket.create_server(
-        (address, port), family=_family_of(address), backlog=socket.SOMAXCONN, dualstack_ipv6=serves_both
+        (address, port), family=family_of(address), backlog=socket.SOMAXCONN, dualstack_ipv6=serves_both
     )
     listener.setblocking(False)
     return listener
-
-
-def socket_pair() -> tuple[Socket, socket.socket]:
-    """Return the two ends of a new TCP connection within this OS process. A pair of Unix sockets has no reset."""
-    with socket.create_server((LOOPBACK, 0)) as listener:
-        theirs = socket.socket()
-        try:
-            listener.settimeout(CONNECT_S)
-            theirs.connect(listener.getsockname())
-            ours, address = listener.accept()
-            while address != theirs.getsockname():  # Another program has found the port in this moment.
-                ours.close()
-                ours, address = listener.accept()
-        except BaseException:
-            theirs.close()
-            raise
-    _send_at_once(theirs)
-    return Socket(ours), theirs
 
 
 async def _addresses_of(host: str, resolve: Resolver) -> list[str]:
@@ -192,12 +190,3 @@ async def _addresses_of(host: str, resolve: Resolver) -> list[str]:
     if not addresses:
         raise socket.gaierror(f"the host name {host!r} does not resolve")
     return addresses
-
-
-def _family_of(address: str) -> socket.AddressFamily:
-    return socket.AF_INET6 if ":" in address else socket.AF_INET
-
-
-def _send_at_once(connected: socket.socket) -> None:
-    with suppress(OSError):  # macOS refuses options once the connection is reset
-        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

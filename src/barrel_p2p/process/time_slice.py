@@ -1,8 +1,8 @@
 """Keeps a loop of awaits that never have to wait from holding the event loop.
 
 Such an await gives way to other tasks once the time slice of this turn is used up. The models are tokio's cooperative
-budget and trio's checkpoints. The first await of a task in a turn always passes, so tasks act in the order in which
-they run.
+budget and trio's checkpoints. The first await of a task in a turn passes, so tasks act in the order in which they run.
+Only the number of such tasks is bounded, because eager tasks begin and end within a turn, and there may be no last one.
 """
 
 from __future__ import annotations
@@ -21,6 +21,10 @@ SHARED_S: Final = 0.02
 #: The awaits of one task in a slice. They end a loop where no time passes, as in a simulation. Elsewhere the time is
 #: up at about the same moment, because each needless interruption is one more place for a cancellation.
 AWAITS: Final = 10_000
+#: The tasks that a turn admits after its slice is used up. Ordinary tasks were all made before the turn, so they hardly
+#: need a bound. With a task factory, tasks may be eager, and the bound takes about as long as the slice.
+LATE_TASKS: Final = 10_000
+LATE_TASKS_OF_FACTORY: Final = 500
 
 
 class TimeSlice:
@@ -33,7 +37,10 @@ class TimeSlice:
         spares_cleanup: A task that is being cancelled doesn't give way. A scope of anyio would cancel it again there.
     """
 
-    __slots__ = ("_awaits", "_awaits_left", "_end", "_has_turned", "_now", "_seconds", "_spares_cleanup", "_task")
+    __slots__ = (
+        "_awaits", "_awaits_left", "_end", "_has_turned", "_now", "_seconds", "_spares_cleanup", "_task",
+        "_tasks",
+    )  # fmt: skip
 
     def __init__(
         self, now: Callable[[], float], *, seconds: float = SHARED_S, awaits: int = AWAITS, spares_cleanup: bool = False
@@ -44,6 +51,7 @@ class TimeSlice:
         self._spares_cleanup = spares_cleanup
         self._end = 0.0
         self._awaits_left = 0
+        self._tasks = 0  # that were admitted since the slice began
         self._has_turned = True  # since the slice began
         self._task: asyncio.Task[Any] | None = None  # The latest task that has had its first await in this turn.
 
@@ -58,7 +66,7 @@ class TimeSlice:
         if self._awaits_left > 0 and self._now() < self._end:
             return False
         task = asyncio.current_task()
-        if task is None or task is not self._task:
+        if task is None or (task is not self._task and self._admits_more(task)):
             self._admit_task()
             return False
         return not (self._spares_cleanup and task.cancelling())
@@ -79,15 +87,21 @@ class TimeSlice:
             return True
         return self._now() < self._end
 
+    def _admits_more(self, task: asyncio.Task[Any]) -> bool:
+        limit = LATE_TASKS if task.get_loop().get_task_factory() is None else LATE_TASKS_OF_FACTORY
+        return self._has_turned or self._tasks < limit
+
     def _admit_task(self) -> None:
         if self._has_turned:
             self._begin()
         self._task = asyncio.current_task()
+        self._tasks += 1
         self._awaits_left = self._awaits
 
     def _begin(self) -> None:
         self._end = self._now() + self._seconds
         self._has_turned = False
+        self._tasks = 0
         self.after_step(self._note_turn)
 
     def _note_turn(self) -> None:

@@ -17,6 +17,7 @@ from barrel_p2p.errors import BarrelError, NotConnected, StreamError, StreamLost
 from barrel_p2p.net import tunnel_sockets
 from barrel_p2p.net.discovery.dns import HostResolver
 from barrel_p2p.net.quic_stream import SERVER_DOWN, ByteStream
+from barrel_p2p.net.socket_pairs import SocketPairs
 from barrel_p2p.net.tunnel_sockets import Socket
 from barrel_p2p.streams.tunnel import run_tunnel
 from barrel_p2p.support.blocks import asynccontextmanager
@@ -60,6 +61,7 @@ class Ports:
         self._runtime = runtime = context.runtime
         self._resolve = HostResolver()
         self._warnings = RepeatLog(log, logging.WARNING, runtime.loop)
+        self._pairs = SocketPairs()
         self._tasks = Tasks(runtime.loop)
         self._listeners: set[_Listener] = set()  # an entry ends with its block
 
@@ -89,18 +91,20 @@ class Ports:
             self._warnings.log((tag, "server down"), text, extra={"peer": stream.peer})
             stream.reset(SERVER_DOWN)
         else:
-            await run_tunnel(stream, server)
+            await run_tunnel(stream, server, self._context.now)
 
     # --- sockets ----------------------------------------------------------------------------------------------------
 
-    def attach(self, stream: ByteStream, tag: bytes, ours: Socket) -> None:
-        """Run a tunnel to a socket of this program."""
+    def attach(self, stream: ByteStream, tag: bytes) -> socket.socket:
+        """Run a tunnel to a new socket of this program, and return that socket."""
+        ours, theirs = self._pairs.make()
         task = self._start(self._carry_socket(stream, tag, ours), ours)
         task.add_done_callback(lambda _: stream.reset(0))  # The task may be cancelled before it begins.
+        return theirs
 
     async def _carry_socket(self, stream: ByteStream, tag: bytes, ours: Socket) -> None:
         try:
-            await run_tunnel(stream, ours)
+            await run_tunnel(stream, ours, self._context.now)
         except StreamError as error:
             self._report(error, tag, stream.peer, is_fault=_is_turned_away(error))
 
@@ -153,7 +157,7 @@ class Ports:
         finally:
             listener.opened()
         try:
-            await run_tunnel(stream, client)
+            await run_tunnel(stream, client, self._context.now)
         except StreamError as error:
             self._report(error, tag, peer, is_fault=_is_turned_away(error) or isinstance(error, StreamLost))
 

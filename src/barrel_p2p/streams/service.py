@@ -35,7 +35,7 @@ from barrel_p2p.errors import (
 from barrel_p2p.net.local_stream import LocalStreams
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.net.quic_stream import ByteStream
-from barrel_p2p.net.tunnel_sockets import LOOPBACK, socket_pair
+from barrel_p2p.net.tunnel_sockets import LOOPBACK
 from barrel_p2p.process.api import self_pid
 from barrel_p2p.process.current import current
 from barrel_p2p.process.installers import Installers
@@ -364,8 +364,7 @@ class Streams:
             yield listening
 
     def _make_socket(self, opened: ByteStream, tag: bytes) -> socket.socket:
-        ours, theirs = socket_pair()
-        self._run().ports.attach(opened, tag, ours)
+        theirs = self._run().ports.attach(opened, tag)
         if not opened.has_ended:
             self._in_sockets.add(opened)
             opened.on_end.append(lambda: self._in_sockets.remove(opened))

@@ -11,21 +11,27 @@ the socket takes no more            It stops the stream's input, and still reads
 the stream is cut                   It sends the last bytes, and then resets the socket.
 the stream is reset or lost         It resets the socket.
 the stream takes no more            It drops the socket's input. So a program that is blocked in an upload
-                                    gets to read the refusal.
+                                    gets to read the refusal. Input after ``DROP_S`` resets the socket.
+the socket's program has vanished   Keep-alive breaks the socket, also after the end of its input.
 ==================================  ==========================================================================
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
+from typing import Final
 
 from barrel_p2p.errors import StreamClosed, StreamError, StreamReset, StreamStopped
 from barrel_p2p.net.quic_stream import CUT, ByteStream
 from barrel_p2p.net.tunnel_sockets import Socket
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 
+#: For which a program may write into nothing. That is time for the rest of an upload, after which it reads the answer.
+DROP_S: Final = 3.0
 
-async def run_tunnel(stream: ByteStream, socket: Socket) -> None:
+
+async def run_tunnel(stream: ByteStream, socket: Socket, now: Callable[[], float]) -> None:
     """Copy both directions to their ends. The stream and the socket have ended afterwards, also after an exception.
 
     Raises:
@@ -37,7 +43,7 @@ async def run_tunnel(stream: ByteStream, socket: Socket) -> None:
             socket.wait_no_more()
 
     stream.on_end.append(give_up_if_lost)
-    sending = start_task(_copy_to_stream(socket, stream))
+    sending = start_task(_copy_to_stream(socket, stream, now))
     is_complete = False
     try:
         has_sent_all = await _copy_to_socket(stream, socket)
@@ -50,19 +56,30 @@ async def run_tunnel(stream: ByteStream, socket: Socket) -> None:
         await cancel_and_wait(sending)
 
 
-async def _copy_to_stream(socket: Socket, stream: ByteStream) -> None:
+async def _copy_to_stream(socket: Socket, stream: ByteStream, now: Callable[[], float]) -> None:
     try:
         while data := await socket.receive():
             await stream.write(data)
     except StreamError:  # ``_await_delivery`` raises it too
         with suppress(OSError):
-            while await socket.receive():
-                pass
+            await _drop_input(socket, stream, now)
     except OSError:
         stream.cut()
         stream.stop(0)
     else:
         stream.finish()
+        await socket.until_unwritable()  # The other program may hang, so that no write would ever find out.
+        stream.stop(0)
+
+
+async def _drop_input(socket: Socket, stream: ByteStream, now: Callable[[], float]) -> None:
+    """A program that only writes would never get to the reset behind its last bytes. So it loses those bytes."""
+    deadline = now() + DROP_S
+    while await socket.receive():
+        if now() >= deadline:
+            socket.wait_no_more()
+            stream.stop(0)
+            return
 
 
 async def _copy_to_socket(stream: ByteStream, socket: Socket) -> bool:

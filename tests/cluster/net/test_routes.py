@@ -113,7 +113,7 @@ def count_looks(laptop: Python) -> None:
         "from barrel_p2p.net import host_watch\n"
         "looks, probes, discard, ask = [], [], host_watch._discard, migration.source_address\n"
         "host_watch._discard = lambda reports: (looks.append(1), discard(reports))\n"
-        "migration.source_address = lambda peer: (probes.append(peer), ask(peer))[1]"
+        "migration.source_address = lambda peer, *more: (probes.append(peer), ask(peer, *more))[1]"
     )
 
 
@@ -150,6 +150,50 @@ def test_a_connection_follows_routes_rules_and_links(tmp_path: Path, family: Fam
         assert_moves_to(2)
         net.ip("link set way2 down")
         assert_moves_to(1)
+
+
+def test_a_connection_follows_when_its_next_hop_is_removed(tmp_path: Path) -> None:
+    with nodes(tmp_path) as (net, _, laptop):
+        net.ip("nexthop add id 2 via 10.2.0.1 dev way2")
+        net.ip(f"route add {net.hub_address} nhid 2")
+        count_looks(laptop)
+        with noticed(laptop):
+            net.ip("route add blackhole 10.9.0.0/16")
+        open_stream(laptop)
+        assert source_of(laptop) == net.source(2)
+        net.ip("nexthop del id 2")  # Linux drops the route, and reports only the next hop.
+        block_until(lambda: source_of(laptop) == net.source(1))
+        assert_echo(laptop)
+
+
+def test_between_equal_uplinks_only_the_loss_of_its_own_moves_a_connection(tmp_path: Path) -> None:
+    with nodes(tmp_path) as (net, _, laptop):
+        do("ip", "netns", "exec", net.laptop, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/fib_multipath_hash_policy")
+        net.set(net.hub, "rp_filter", 2)
+        net.ip("route replace default nexthop via 10.1.0.1 nexthop via 10.2.0.1")
+        open_stream(laptop)
+        count_looks(laptop)
+        for container in range(6):
+            with noticed(laptop):
+                net.ip(f"route add blackhole 10.9.0.{container}")
+        assert laptop.eval(f"node.path_stats('{HUB}').migrations") == "0"
+        other = 2 if source_of(laptop) == net.source(1) else 1
+        net.route(other)
+        block_until(lambda: source_of(laptop) == net.source(other))
+        assert_echo(laptop)
+
+
+@pytest.mark.parametrize("family", [IPV4, IPV6], ids=["IPv4", "IPv6"])
+def test_a_floating_address_that_has_gone_counts_as_lost(tmp_path: Path, family: Family) -> None:
+    with nodes(tmp_path, family) as (net, _, laptop):
+        setting = f"/proc/sys/net/ipv{family.flag[1]}/ip_nonlocal_bind"
+        do("ip", "netns", "exec", net.laptop, "sh", "-c", f"echo 1 > {setting}")
+        floating = f"{family.address(1, 7)}/{family.prefix} dev way1"
+        laptop.eval("from barrel_p2p.net.host_watch import has_address")
+        net.ip(f"address add {floating} {'nodad' if family is IPV6 else ''}")
+        assert laptop.eval(f"has_address('{family.address(1, 7)}')") == "True"
+        net.ip(f"address del {floating}")
+        assert laptop.eval(f"has_address('{family.address(1, 7)}')") == "False"
 
 
 def test_a_route_that_comes_during_a_failing_move_is_followed(tmp_path: Path) -> None:

@@ -55,11 +55,29 @@ class Counter(GenServer):
         return self.count
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="eager tasks came with Python 3.12")
-async def test_entities_work_with_eager_tasks(cluster: Cluster) -> None:
-    def eager(loop: Any, coro: Any, **options: Any) -> asyncio.Task[Any]:
-        return asyncio.Task(coro, loop=loop, **options | {"eager_start": True})
+def eager(loop: Any, coro: Any, **options: Any) -> asyncio.Task[Any]:
+    return asyncio.Task(coro, loop=loop, **options | {"eager_start": True})
 
+
+needs_eager_tasks = pytest.mark.skipif(sys.version_info < (3, 12), reason="eager tasks came with Python 3.12")
+
+
+@needs_eager_tasks
+async def test_a_loop_of_eager_tasks_lets_the_event_loop_turn(cluster: Cluster) -> None:
+    await cluster.node("alice")
+    loop = asyncio.get_running_loop()
+    loop.set_task_factory(eager)
+    turned = asyncio.Event()
+    loop.call_soon(turned.set)
+    for _ in range(20_000):
+        await asyncio.gather(call("left", "count"), call("right", "count"), return_exceptions=True)
+        if turned.is_set():
+            return
+    pytest.fail("the tasks have held the event loop")
+
+
+@needs_eager_tasks
+async def test_entities_work_with_eager_tasks(cluster: Cluster) -> None:
     asyncio.get_running_loop().set_task_factory(eager)
     node = await cluster.node("alice")
     for kind in map("kind{}".format, range(10)):

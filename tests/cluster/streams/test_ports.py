@@ -23,7 +23,7 @@ from barrel_p2p import (
     receive,
     self_pid,
 )
-from barrel_p2p.streams import ports, service
+from barrel_p2p.streams import ports, service, tunnel
 from barrel_p2p.support.platform.machine import LINUX
 from barrel_p2p.support.platform.sockets import reset_at_close, writable_only_when_sent
 from harness.async_tests import async_fixture
@@ -203,7 +203,8 @@ def upload_until_it_fails(sock):
     [(300_000, 0), (6 * MiB, 0), (6 * MiB, 24 * MiB)],
     ids=["in the node's socket", "in the stream", "behind an upload"],
 )
-async def test_long_last_words_wait_for_a_slow_reader(nodes, sockets, port, size, upload):
+async def test_long_last_words_wait_for_a_slow_reader(nodes, sockets, port, monkeypatch, size, upload):
+    monkeypatch.setattr(tunnel, "DROP_S", 1000)
     near, far = nodes
     visitor, server = await sockets.pair(port)
     words = (DATA * 2)[:size]
@@ -243,6 +244,17 @@ async def test_a_program_reads_the_last_words_of_a_server_however_late(nodes, so
     assert await stream.read(100) == b"last words"
     with pytest.raises(StreamReset, match="has reset its TCP connection"):
         await stream.read(100)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("tcp_resets")
+async def test_a_writer_that_reads_no_answers_learns_that_its_server_has_died(nodes, sockets, port, monkeypatch):
+    monkeypatch.setattr(tunnel, "DROP_S", 0.05)
+    visitor, server = await sockets.pair(port)
+    await fill(server)
+    reset(server)
+    await flood(visitor)
+    await all_streams_have_ended(*nodes)
 
 
 async def test_a_visitor_who_leaves_a_download_ends_it_without_a_warning(nodes, sockets, port, caplog):

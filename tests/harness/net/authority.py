@@ -18,12 +18,12 @@ LOOPBACK = (x509.IPAddress(ipaddress.ip_address("127.0.0.1")), x509.DNSName("127
 
 
 class Authority:
-    def __init__(self, directory: Path, name: str) -> None:
+    def __init__(self, directory: Path, name: str, parent: Authority | None = None) -> None:
         self._stem = directory / name
         self._numbers = itertools.count()
         self._name = name
         self._key = ec.generate_private_key(ec.SECP256R1())
-        self.file = self._sign(self._key, name, [x509.BasicConstraints(ca=True, path_length=None)], (-9, 9))
+        self.file = (parent or self)._sign(self._key, name, [x509.BasicConstraints(ca=True, path_length=None)], (-9, 9))
 
     def issue(
         self,

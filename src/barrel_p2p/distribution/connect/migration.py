@@ -210,22 +210,24 @@ class _Look(Struct):
 
     Attributes:
         source: The address from which the host sent to the peer. None: it had no route.
+        left: The connection's own address when it last had to leave that.
         began_at_source: The connection began at the source of that time. A peer that has dialled another address of
             this host, such as that of a service, has chosen it.
         shown: The address that a peer which dialled us was told of, after ours had gone.
     """
 
     source: str | None
+    left: str
     began_at_source: bool
     shown: str | None = None
 
 
 class HostFollower(PeerListener):
-    """Moves connections when this host sends to their peers from another address.
+    """Moves a connection when this host would no longer send to its peer from the connection's address.
 
     A new or lost address concerns every connection. A change of the routes concerns only those whose path the routes
-    have chosen, and only if their source differs from that at the last look. So a move that fails isn't repeated for
-    each route of a busy host.
+    have chosen, and only if that move wasn't due at the last look too. So a move that fails isn't repeated for each
+    route of a busy host.
     """
 
     def __init__(self, migration: Migration) -> None:
@@ -237,10 +239,10 @@ class HostFollower(PeerListener):
         connection = quic(channel)
         local = connection.local_address[0]
         if connection.is_dialer:  # its socket has got the source of that time
-            self._looks[channel] = _Look(local, began_at_source=True)
+            self._looks[channel] = _Look(local, local, began_at_source=True)
         else:
             source = _source_of(connection)
-            self._looks[channel] = _Look(source, began_at_source=source == local)
+            self._looks[channel] = _Look(source, local, began_at_source=source == local)
 
     def addresses_changed(self) -> None:
         for channel in self._connections.channels.values():
@@ -250,11 +252,12 @@ class HostFollower(PeerListener):
             if source is None:
                 continue  # the next change may bring a way to the peer
             if connection.is_dialer:
-                look.source = source
+                look.source, look.left = source, local
                 if source != local:
                     spawn(self._move, channel)
             elif channel.is_python and not has_address(local) and not (look.shown and has_address(look.shown)):
                 look.source = look.shown = source
+                look.left = local
                 self._connections.show_address(channel.name)
 
     def routes_changed(self) -> None:
@@ -262,12 +265,15 @@ class HostFollower(PeerListener):
             connection, look = quic(channel), self._looks[channel]
             if connection.is_pinned or not look.began_at_source:
                 continue
-            before, look.source = look.source, _source_of(connection)
-            if look.source in (None, before):
+            local = connection.local_address[0]
+            last_move = (look.left, look.source)
+            look.source = _source_of(connection, look.source)
+            if look.source in (None, local) or (local, look.source) == last_move:
                 continue
+            look.left = local
             if connection.is_dialer:
                 spawn(self._move, channel)
-            elif channel.is_python and look.source != connection.local_address[0]:
+            elif channel.is_python:
                 self._connections.show_address(channel.name)  # only the peer can move the connection
 
     async def _move(self, channel: Channel) -> None:
@@ -281,8 +287,9 @@ class HostFollower(PeerListener):
             log.warning("the connection to %s did not follow the new address of this machine: %s", channel.name, error)
 
 
-def _source_of(connection: QuicConnection) -> str | None:
-    return source_address(connection.address or connection.peer_address)
+def _source_of(connection: QuicConnection, last_seen: str | None = None) -> str | None:
+    """Between equal routes, prefer the connection's own address and then the last one. So chance is no change."""
+    return source_address(connection.address or connection.peer_address, connection.local_address[0], last_seen)
 
 
 class MigrationServer(GenServer):

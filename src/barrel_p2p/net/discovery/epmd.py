@@ -17,10 +17,11 @@ from itertools import count
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.net.discovery.dns import resolve_host
 from barrel_p2p.net.discovery.lookup import FURTHER_ADDRESS_S, Resolver, addresses_of
+from barrel_p2p.net.tcp_dial import dial_tcp
 from barrel_p2p.options import Address
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.platform.forks import keep_from_children
-from barrel_p2p.support.platform.sockets import error_text
+from barrel_p2p.support.platform.sockets import SEND_FLAGS, error_text
 from barrel_p2p.support.shown import printable
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.types import Atom
@@ -116,9 +117,8 @@ class Epmd:
 
     async def _ask(self, address: str, request: bytes) -> bytes:
         async with asyncio.timeout(self.timeout):
-            reader, writer = await asyncio.open_connection(address, self.port)
+            reader, writer = await _send_request(address, self.port, request)
             try:
-                writer.write(_framed(request))
                 answer = bytearray()
                 while len(answer) < MAX_ANSWER and (more := await reader.read(4096)):
                     answer += more
@@ -185,9 +185,8 @@ class Registration:
 
     async def _register(self) -> tuple[asyncio.StreamReader, int]:
         async with asyncio.timeout(self._epmd.timeout):
-            reader, writer = await asyncio.open_connection(OWN_HOST, self._epmd.port)
+            reader, writer = await _send_request(OWN_HOST, self._epmd.port, self._request())
             try:
-                writer.write(_framed(self._request()))
                 head = await reader.readexactly(2)
                 if head[0] not in (_ALIVE2_RESP, _ALIVE2_X_RESP):
                     raise NotConnected(f"no epmd, but another program answers at {self._where}: {head!r}", "no_epmd")
@@ -268,6 +267,17 @@ def _why(error: Exception) -> str:
     if isinstance(error, TimeoutError):
         return "no answer in time"
     return error_text(error) if isinstance(error, OSError) else str(error)
+
+
+async def _send_request(address: str, port: int, request: bytes) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """Connect and send. A transport's write could raise SIGPIPE, and a new socket has room for any request."""
+    connected = await dial_tcp(address, port)
+    try:
+        connected.sendall(_framed(request), SEND_FLAGS)
+    except OSError:
+        connected.close()
+        raise
+    return await asyncio.open_connection(sock=connected)
 
 
 def _framed(request: bytes) -> bytes:

@@ -12,6 +12,7 @@ from contextlib import suppress
 from typing import Any
 
 from barrel_p2p.net.discovery.dns import HostResolver
+from barrel_p2p.net.tcp_dial import dial_tcp
 
 
 class ResolvingLoop:
@@ -32,5 +33,5 @@ class ResolvingLoop:
         *first, last = await self._resolve(host)
         for address in first:
             with suppress(OSError):
-                return await self._loop.create_connection(factory, address, port, **options)
-        return await self._loop.create_connection(factory, last, port, **options)
+                return await self._loop.create_connection(factory, sock=await dial_tcp(address, port), **options)
+        return await self._loop.create_connection(factory, sock=await dial_tcp(last, port), **options)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ipaddress
 import os
 import socket
 import struct
@@ -16,6 +17,9 @@ from barrel_p2p.support.platform.machine import LINUX
 
 #: Ends the advice "choose a listen_port" for a port that this user may not bind.
 ALLOWED_PORTS: Final = "that Windows hasn't reserved" if sys.platform == "win32" else "of 1024 or more"
+#: For each send. Without them, a peer that has left kills a program that has restored SIGPIPE.
+SEND_FLAGS: Final[int] = getattr(socket, "MSG_NOSIGNAL", 0)
+_OTHER_LOOPBACKS: Final = ipaddress.IPv4Address("127.66.0.1")  # far from those that people choose for their servers
 # The groups of linux/rtnetlink.h; Python names none of them.
 _LINKS: Final = 0x1
 _IPV4_ADDRESSES: Final = 0x10
@@ -24,6 +28,7 @@ _IPV4_RULES: Final = 0x80
 _IPV6_ADDRESSES: Final = 0x100
 _IPV6_ROUTES: Final = 0x400
 _IPV6_RULES: Final = 0x40000
+_NEXT_HOPS: Final = 0x8000_0000
 # From linux/tcp.h. A Python that was built with old headers doesn't name it.
 _NOTSENT_LOWAT: Final = 25 if sys.platform == "linux" else getattr(socket, "TCP_NOTSENT_LOWAT", None)
 
@@ -63,6 +68,30 @@ def reset_at_close(connected: socket.socket, resets: bool) -> None:
         connected.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
 
 
+def send_at_once(connected: socket.socket) -> None:
+    """Switch off Nagle's algorithm."""
+    with suppress(OSError):  # macOS refuses options once the connection is reset
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+
+def keep_alive(connected: socket.socket, seconds: int) -> None:
+    """Let the system probe the other end of a TCP socket after each ``seconds`` of silence."""
+    with suppress(OSError, AttributeError):  # Windows before 2017 has only its own times.
+        connected.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        if sys.platform == "darwin":
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPALIVE, seconds)
+        else:
+            connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, seconds)
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, seconds)
+
+
+def bind_to_other_loopback(dialling: socket.socket, number: int, port: int) -> None:
+    """Give a socket a port at one of many loopback addresses. Elsewhere than on Linux, the system chooses both."""
+    if LINUX:
+        dialling.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # So its TIME_WAIT hinders no server.
+        dialling.bind((str(_OTHER_LOOPBACKS + number), port))
+
+
 def writable_only_when_sent(connected: socket.socket) -> None:
     """Let a TCP socket count as writable only while it has no unsent bytes. Windows can't do that."""
     if _NOTSENT_LOWAT is not None:
@@ -77,8 +106,8 @@ def address_reports() -> socket.socket | None:
 
 def route_reports() -> socket.socket | None:
     """Open a socket that gets data when a route or a policy rule changes. None: the system has no such socket."""
-    # A link that goes down takes its routes of IPv4 along, and Linux reports only the link.
-    reports = _reports(_IPV4_ROUTES | _IPV6_ROUTES | _IPV4_RULES | _IPV6_RULES | _LINKS)
+    # A link that goes down takes its routes of IPv4 along, and Linux reports only the link. So does a next hop.
+    reports = _reports(_IPV4_ROUTES | _IPV6_ROUTES | _IPV4_RULES | _IPV6_RULES | _LINKS | _NEXT_HOPS)
     if reports is not None:  # One report tells enough, so the kernel may drop the rest of a burst.
         reports.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 0)
     return reports
