@@ -45,6 +45,9 @@ class Disk(Protocol):
 
     def exists(self, name: str) -> bool: ...
 
+    def names(self, folder: str) -> list[str]:
+        """Return the sorted names of the files in a folder, without the folder. Raises OSError."""
+
     def touch(self, name: str) -> None:
         """Create an empty file, without waiting for the disk. Raises OSError."""
 
@@ -102,6 +105,10 @@ class LocalDisk:
 
     def exists(self, name: str) -> bool:
         return self._is_distinct(name) and (self._directory / name).exists()
+
+    def names(self, folder: str) -> list[str]:
+        path = self._directory / folder
+        return sorted(file.name for file in path.iterdir()) if path.exists() else []
 
     def touch(self, name: str) -> None:
         (self._directory / name).touch(0o600)

@@ -267,6 +267,20 @@ class MapFile:
             log.info("%s: %d entries that had to wait are written", self._store.path, len(self._unwritten))
             self._unwritten.clear()
 
+    async def sync(self) -> None:
+        """Wait until the writes so far survive a power failure.
+
+        Raises:
+            StoreError: They may not.
+        """
+        try:
+            await self._context.disk.flush(self._store)
+        except OSError as error:
+            raise StoreError(
+                f"could not flush {self._store.path}: {error}. The change is in effect, but a power failure may undo "
+                "it: fix the disk, and repeat the change"
+            ) from None
+
     def _row(self, entry: Entry) -> tuple[bytes, bytes]:
         return key_bytes(entry.index), passing_on(self._codec.encode, delta_term([entry]))
 

@@ -11,7 +11,7 @@ from functools import partial
 from hashlib import sha256
 from itertools import chain
 from typing import Any, Final
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -258,6 +258,15 @@ class MapsService(NodeService):
         self.close(name)
         return self._context.disk.delete(_file_name(name))
 
+    def persistent(self) -> list[str]:
+        """The open maps that have a file."""
+        return sorted(str(name) for name, (_, options) in self.opened.items() if options.persist)
+
+    def only_on_disk(self) -> list[str]:
+        """The ``stored_name`` of each map that has a file here, but is not open with it."""
+        names = [unquote(file.removesuffix(".db")) for file in self._context.disk.names("maps") if file.endswith(".db")]
+        return sorted(set(names) - set(map(stored_name, self.persistent())))
+
     # --- readiness ----------------------------------------------------------------------------------------------------
 
     def _start_catch_up(self, opened: ReplicatedMap) -> None:
@@ -354,7 +363,12 @@ class MapsService(NodeService):
             await self.delivery.stop()
 
 
-def _file_name(name: Atom) -> str:
+def stored_name(name: str) -> str:
+    """The name of a map as its file tells it. Only a very long name differs."""
+    return unquote(_file_name(name).removeprefix("maps/").removesuffix(".db"))
+
+
+def _file_name(name: str) -> str:
     safe = quote(name, safe="")
     if len(safe) > 200:  # a file name has at most 255 bytes
         safe = f"{safe[:100]}-{sha256(name.encode()).hexdigest()}"

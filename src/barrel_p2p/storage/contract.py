@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -89,6 +89,14 @@ class Store(ABC):
 
     async def close(self) -> None:  # noqa: B027
         """Release connections and files."""
+
+
+class PagedStore(Store):
+    """A store that reads many keys with one request. It is a class of its own, like ``IdentifiedStore``."""
+
+    @abstractmethod
+    async def read_first(self, kind: str, keys: Sequence[bytes]) -> list[bytes | None]:
+        """Do ``read`` for the first of these keys: for at least one, and for as many as take a few megabytes."""
 
 
 @dataclass(frozen=True)

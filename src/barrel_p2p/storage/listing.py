@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from typing import Final
 
-from barrel_p2p.storage.contract import Store
+from barrel_p2p.storage.contract import PagedStore, Store
 
 AT_ONCE: Final = 32  # The number of states read concurrently.
+PAGE: Final = 256  # The number of keys that are listed before their states are read.
 
 
 async def keys(store: Store, kind: str, is_wanted: Callable[[bytes], bool] = bool) -> AsyncGenerator[bytes, None]:
@@ -29,16 +30,31 @@ async def items(
 ) -> AsyncGenerator[tuple[bytes, bytes | None], None]:
     """Yield each wanted key with its state."""
     async with aclosing(keys(store, kind, is_wanted)) as found:
-        while batch := await _next_keys(found):
-            states = await asyncio.gather(*(store.read(kind, key) for key in batch))
-            for item in zip(batch, states, strict=True):
-                yield item
+        while listed := await _next_keys(found):
+            async for batch in read(store, kind, listed):
+                for item in batch:
+                    yield item
+
+
+async def read(
+    store: Store, kind: str, wanted: Sequence[bytes]
+) -> AsyncGenerator[list[tuple[bytes, bytes | None]], None]:
+    """Yield keys with their states, in batches whose memory is bounded."""
+    most = PAGE
+    while wanted:
+        if isinstance(store, PagedStore):
+            states = await store.read_first(kind, wanted[:most])
+            most = 2 * len(states)  # Each key costs work, even if its state finds no room in the answer.
+        else:
+            states = await asyncio.gather(*(store.read(kind, key) for key in wanted[:AT_ONCE]))
+        yield list(zip(wanted, states, strict=False))
+        wanted = wanted[len(states) :]
 
 
 async def _next_keys(found: AsyncGenerator[bytes, None]) -> list[bytes]:
     batch = []
     async for key in found:
         batch.append(key)
-        if len(batch) == AT_ONCE:
+        if len(batch) == PAGE:
             break
     return batch

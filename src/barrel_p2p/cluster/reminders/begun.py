@@ -34,6 +34,10 @@ class BegunReminders:
         self._recent.discard(_identity(entry))
         self._older.discard(_identity(entry))
 
+    def clear(self) -> None:
+        self._recent.clear()
+        self._older.clear()
+
     def is_retry(self, old: Entry, new: Entry) -> bool:
         """Whether ``new`` brings back a reminder that has begun, and that ``old`` had removed or replaced."""
         if not new.live or (old.live and token(old) <= token(new)):

@@ -249,6 +249,20 @@ class Copy(NodeService):
             await self.context.sleep(0)  # Broadcasts that wait leave before the messages of a later turn.
             await self.context.ping(neighbours[0], SEND_OFF_S)
 
+    async def sync(self) -> None:
+        """Wait until the writes so far survive a power failure. Raises StoreError."""
+        await self.send_off()
+        if self._pending.error is not None:
+            raise StoreError(str(self._pending.error))
+        if self._file is not None:
+            self._file.complete()
+            await self._file.sync()
+
+    @property
+    def replica(self) -> ReplicaDriver:
+        self.replicate()
+        return self._replica
+
     # --- comparing ----------------------------------------------------------------------------------------------------
 
     async def hand_over(self) -> bool:

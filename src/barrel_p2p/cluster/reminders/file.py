@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from barrel_p2p.disk.formats import Format
-from barrel_p2p.errors import ConfigError, StoreError
+from barrel_p2p.errors import ConfigError
 from barrel_p2p.maps.disk import MapFile
 from barrel_p2p.term.node_name import validate_node_name
 from barrel_p2p.term.types import Atom
@@ -30,17 +30,3 @@ class ReminderFile(MapFile):
     def note_members(self, members: Sequence[Atom]) -> None:
         """Raises StoreError."""
         self._write((), notes=[(MEMBERS_NOTE, msgspec.json.encode([str(member) for member in members]))])
-
-    async def sync(self) -> None:
-        """Wait until the writes so far survive a power failure.
-
-        Raises:
-            StoreError: They may not.
-        """
-        try:
-            await self._context.disk.flush(self._store)
-        except OSError as error:
-            raise StoreError(
-                f"could not flush {self._store.path}: {error}. The change is in effect, but a power failure may undo "
-                "it: fix the disk, and repeat the change"
-            ) from None

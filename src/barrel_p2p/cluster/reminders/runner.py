@@ -32,7 +32,8 @@ from barrel_p2p.cluster.reminders.work import Call, Schedule, Work
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.process.installers import Installers
-from barrel_p2p.process.reasons import user_traceback
+from barrel_p2p.process.process import Process
+from barrel_p2p.process.reasons import KILL, user_traceback
 from barrel_p2p.registry.service import RegistryService
 from barrel_p2p.registry.state import ServiceChange
 from barrel_p2p.replication.entry import Entry
@@ -51,7 +52,7 @@ CLAIM: Final = "barrel_p2p_reminder_claim:"  # and of the service of a node that
 DAY_MS: Final = 86_400_000
 MARK_MS: Final = 7 * DAY_MS  # for which a kind belongs to functions after the last one has gone; longer than an outage
 REVIEW_S: Final = 3600.0
-FINISH_S: Final = 20.0  # for running functions when the node stops; Kubernetes kills after 30 s
+FINISH_S: Final = 20.0  # for running functions when the node stops or pauses; Kubernetes kills after 30 s
 CHANGES_AT_ONCE: Final = 200  # that the machine hears of in one turn of the event loop
 
 
@@ -78,6 +79,7 @@ class _Attempt(Struct):
     call: Call
     count: Count
     began: float
+    process: Process | None = None
     is_interrupted: bool = False
     has_returned: bool = False
     error: BaseException | None = None
@@ -116,6 +118,7 @@ class Runner(Driver):
         self._attempts: dict[Hashable, _Attempt] = {}
         self._attempt_ended = asyncio.Event()
         self._draining = False
+        self._is_paused = False
         registry.watch_internal(self._services_changed)
         placement.watch(self.follow_placement)
         self.follow_placement()
@@ -144,6 +147,11 @@ class Runner(Driver):
         old, self._old = self._old, {}
         self._update_soon(old.values())
 
+    @property
+    def has_old(self) -> bool:
+        """Whether reminders wait for ``release_old``."""
+        return bool(self._old)
+
     def holds_back(self, index: Hashable) -> bool:
         """Whether a reminder is from before the start of this node, and waits for ``release_old``."""
         entry = self._copy.find(index)
@@ -169,6 +177,31 @@ class Runner(Driver):
     def stop(self) -> None:
         self._ledger.close()
         super().stop()
+
+    # --- the pause for a backup or a restore --------------------------------------------------------------------------
+
+    def pause(self) -> None:
+        """Begin no more runs until ``resume``. The running ones have ``FINISH_S``."""
+        if not self._is_paused:
+            self._is_paused = self.delivery.is_paused = True
+            self._timers.start("interrupt", FINISH_S, self._interrupt)
+
+    def resume(self) -> None:
+        """The machine looks at its due jobs once a second."""
+        self._is_paused = self.delivery.is_paused = False
+        self._timers.cancel("interrupt")
+
+    def count_running(self) -> int:
+        return len(self._attempts)
+
+    def _interrupt(self) -> None:
+        runtime = self._context.runtime
+        for attempt in list(self._attempts.values()):
+            text = "%s is interrupted, because a backup or a restore has waited %g s for it. It will run again"
+            log.warning(text, attempt.call.title, FINISH_S)
+            attempt.is_interrupted = True
+            if attempt.process is not None:
+                runtime.exit_signal(attempt.process, runtime.pid, KILL, linked=False)
 
     # --- what the cluster knows ---------------------------------------------------------------------------------------
 
@@ -275,6 +308,8 @@ class Runner(Driver):
         self.tell(runs.Owned(self.delivery.kind, parts))
 
     def _is_ready(self, kind: str) -> bool:
+        if self._is_paused:
+            return False
         if kind == self.delivery.kind:
             return bool(self.delivery.listeners())
         return self._joining.ready or self._context.now() >= self._alone_from
@@ -331,6 +366,7 @@ class Runner(Driver):
         arguments = (attempt, self._ledger.note(job, count), lambda: work.job(job.index) == job)
         process = runtime.fresh_variables().run(runtime.spawn, _call, arguments)
         process.label = call.title
+        attempt.process = process
         self._attempts[job.index] = attempt
         runtime.monitor(runtime.pid, partial(self._ended, attempt), process.pid, runtime.reference())
         if call.slow_s is not None:
@@ -368,6 +404,7 @@ class Runner(Driver):
         job = attempt.run.job
         error = attempt.error
         attempt.error = None  # Its traceback holds the attempt.
+        attempt.process = None
         del self._attempts[job.index]
         self._attempt_ended.set()
         self._timers.cancel(("slow", job.index))

@@ -56,6 +56,7 @@ class Delivery(Work):
         self._is_for_function = is_for_function
         self.subscribers = Subscribers()
         self._draining = self._stopped = False
+        self.is_paused = False  # The owner of a key may have no pause, and asks again later.
         self._watched: dict[Process, _Mailbox] = {}  # also after ``unsubscribe``, which leaves the messages there
         self._sent: dict[Hashable, tuple[Any, Entry]] = {}  # the latest message of each key
         self._unread: dict[Hashable, Entry] = {}  # that are yet to be set again
@@ -119,7 +120,7 @@ class Delivery(Work):
     def _received(self, channel: Channel, term: Any) -> None:
         """If the reminder is not here yet, the owner asks again."""
         match term:
-            case (Atom() as what, key, int() as number) if what == FIRE and self._listens():
+            case (Atom() as what, key, int() as number) if what == FIRE and self._listens() and not self.is_paused:
                 with contextlib.suppress(ValueError, RecursionError):  # no node has such a key
                     entry = self._copy.find(term_key(key))
                     if entry is not None and token(entry) == number and not self._is_for_function(entry.key):

@@ -148,6 +148,7 @@ class StateAdmin(NodeService):
                 await self._release(host, request)
                 return wire.Result()
             case wire.Evict(row):
+                host.alarms.look_at(row)
                 return wire.Result(found=await host.evict(_key_of(row)))
             case wire.Locate(row, restarts, True):
                 runs_here = await host.restart(_key_of(row)) if restarts else host.has_process(_key_of(row))

@@ -101,6 +101,11 @@ class Drain:
         if not self._is_cut:
             self._timers.start("cut", seconds, self._cut, f"{seconds:g} s")
 
+    def cut_now(self, limit: str) -> None:
+        """Interrupt the process. ``limit`` tells the log how long it has had."""
+        if not self._is_cut:
+            self._timers.start("cut", 0, self._cut, limit)
+
     def is_finished(self) -> bool:
         """Whether the process has no call left to finish. Ask before it waits for a message."""
         self._advance()

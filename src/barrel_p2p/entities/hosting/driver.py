@@ -295,7 +295,6 @@ class HostDriver(Driver):
     async def evict(self, key: Key) -> bool:
         """End the process of a key without its ``handoff``. Return whether it may have begun to save."""
         self.holds.forget(key)
-        self.alarms.look_at(key.row())
         if key.id in self._fetches:  # the old state may be on its way here
             self.tell(events.NotFetched(key))
         entity = self._entities.get(key.id)
@@ -319,6 +318,29 @@ class HostDriver(Driver):
             entity.drain.cut_after(min(RESTART_DRAIN_S, self.drain_timeout))
         await wait_until(lambda: not self.is_running(entity), self._entity_ended)
         return True
+
+    def pause_reminders(self) -> None:
+        """Begin no more reminders until ``resume_reminders``. The running ones have their ``drain_timeout``."""
+        if not self.reminders.is_paused:
+            self.reminders.is_paused = True
+            self.alarms.pause()
+            self._timers.start("interrupt", self.drain_timeout, self._interrupt_reminders)
+
+    def resume_reminders(self) -> None:
+        if self.reminders.is_paused:
+            self.reminders.is_paused = False
+            self.alarms.resume()
+            self._timers.cancel("interrupt")
+
+    def _interrupt_reminders(self) -> None:
+        """Their processes end as for a move, so the runs count as no attempts."""
+        for running in self.reminders.running():
+            entity = self._entities.get(running.key.id)
+            if entity is running:
+                self.reminders.excuse(running)
+                self.tell(events.Restart(running.key))
+            if entity is running and entity.drain is not None:
+                entity.drain.cut_now(f"a backup or a restore has waited {self.drain_timeout:g} s for its reminder")
 
     def has_process(self, key: Key) -> bool:
         return key.id in self._entities

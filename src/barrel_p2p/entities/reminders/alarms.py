@@ -84,11 +84,21 @@ class Alarms:
         self._timers = Timers(states.context.calendar)
         self._searching: asyncio.Task[None] | None = None
         self._is_on = False
+        self._is_paused = False
         self._is_first_search = False
 
     def start(self) -> None:
         """The kind may have due records. Before this call, nothing is searched or woken."""
         self._is_on = True
+
+    def pause(self) -> None:
+        self._is_paused = True
+
+    def resume(self) -> None:
+        """The search finds the reminders that were woken just before the pause, and have not begun."""
+        self._is_paused = False
+        self.search()
+        self._set_timer()
 
     async def close(self) -> None:
         self._is_on = False
@@ -191,10 +201,13 @@ class Alarms:
     # --- waking -------------------------------------------------------------------------------------------------------
 
     def _set_timer(self) -> None:
-        if self._heap and len(self._new) < MAX_NEW and len(self._ringing) < MAX_RINGING:
+        has_room = len(self._new) < MAX_NEW and len(self._ringing) < MAX_RINGING
+        if self._heap and has_room and not self._is_paused:
             self._timers.start("due", max(self._heap[0][0] - self._context.calendar.wall_ms(), 1) / 1000, self.ring_due)
 
     def ring_due(self) -> None:
+        if self._is_paused:
+            return
         wall_ms, heap = self._context.calendar.wall_ms(), self._heap
         while heap and heap[0][0] <= wall_ms and len(self._new) < MAX_NEW and len(self._ringing) < MAX_RINGING:
             due_ms, row = heappop(heap)

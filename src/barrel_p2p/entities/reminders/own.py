@@ -76,11 +76,15 @@ class _Attempt(Struct):
     name: str
     reminder: Reminder
     run: Run
-    is_excused: bool = False  # The stop of its host has made it fail.
+    is_excused: bool = False  # Its host has made it fail.
 
 
 class OwnReminders:
-    """The reminders of the entities of one kind, on one host."""
+    """The reminders of the entities of one kind, on one host.
+
+    Attributes:
+        is_paused: No reminder begins, because a backup or a restore runs.
+    """
 
     def __init__(self, states: StateStore, migration: ReminderMigration, health: Health, holds: Holds) -> None:
         self._context = states.context
@@ -91,6 +95,8 @@ class OwnReminders:
         self._postponed: dict[EntityProcess, dict[str, tuple[float, bytes]]] = {}
         self._attempts = Attempts(states.context)
         self._running: dict[EntityProcess, _Attempt] = {}
+        self._beginning: dict[EntityProcess, None] = {}  # These may get into ``_running``, even during a pause.
+        self.is_paused = False
         self._failed: dict[EntityProcess, Run] = {}  # until ``settle``
 
     def forget(self, entity: EntityProcess) -> None:
@@ -148,6 +154,19 @@ class OwnReminders:
             return Refused("this is not a reminder")
         if entity in self._running:  # Two hosts may wake an entity that moves.
             return Refused("another reminder is running")
+        if self.is_paused:  # The end of the pause begins a search, which finds the reminder again.
+            return DONE
+        self._beginning[entity] = None
+        try:
+            return await self._begin(entity, call, name)
+        finally:
+            del self._beginning[entity]
+
+    def running(self) -> list[EntityProcess]:
+        """The processes whose reminders run, or are about to."""
+        return list({**self._beginning, **self._running})
+
+    async def _begin(self, entity: Reminded, call: Call, name: str) -> Any:
         try:
             reminder = await self._begin_if_due(entity, name)
         except BarrelError as error:
@@ -227,7 +246,8 @@ class OwnReminders:
             self._count_failure(entity, attempt)
             raise
         except asyncio.CancelledError:  # Only an exit signal can be the fault of the run, as from a linked worker.
-            if entity.process.status != RUNNING and not is_orderly(entity.process.exit_reason):
+            is_killed = entity.process.status != RUNNING and not is_orderly(entity.process.exit_reason)
+            if is_killed and not attempt.is_excused:
                 self._attempts.failed(entity.key, name, reminder)
             raise
         except BarrelError as error:
@@ -241,8 +261,8 @@ class OwnReminders:
         if not attempt.is_excused:
             self._attempts.failed(entity.key, attempt.name, attempt.reminder)
 
-    def excuse(self, entity: Reminded) -> None:
-        """The running reminder fails because its host stops, which counts as no attempt."""
+    def excuse(self, entity: EntityProcess) -> None:
+        """The running reminder fails because its host stops or interrupts it, which counts as no attempt."""
         if entity in self._running:
             self._running[entity].is_excused = True
 

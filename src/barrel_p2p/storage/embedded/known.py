@@ -69,6 +69,9 @@ class KnownKinds:
         """The hosts that were last known to hold states. None: the file has not been read, so try again later."""
         return self._hosts.get(kind, () if self._is_read else None)
 
+    def kinds(self) -> list[str]:
+        return sorted(self._hosts.keys() - {INITIALIZED, CLUSTER})
+
     def note(self, kind: str, hosts: Collection[str]) -> None:
         names = tuple(sorted(map(str, hosts))[:MAX_HOSTS])
         has_room = kind in self._hosts or len(self._hosts) < MAX_KINDS

@@ -23,25 +23,28 @@ a step of the roster. So a claim compares its version with the stored one once a
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
+from operator import attrgetter
 from typing import Final
 
 from msgspec import Struct
 
 from barrel_p2p.errors import StaleEpoch, StoreError
-from barrel_p2p.storage.contract import PARTS, Claim, Store, unavailable
+from barrel_p2p.storage.contract import PARTS, Claim, PagedStore, unavailable
 from barrel_p2p.storage.embedded import versions
 from barrel_p2p.storage.embedded.driver import TICK_S, RosterDriver
 from barrel_p2p.storage.embedded.roster.roster import Roster, are_majorities
 from barrel_p2p.storage.embedded.rounds import Round
 from barrel_p2p.storage.embedded.versions import NO_VERSION
-from barrel_p2p.storage.embedded.wire import DAMAGED_COPY, PAGE, Check, Get, List, Promise, Request, Row, Write
+from barrel_p2p.storage.embedded.wire import DAMAGED_COPY, PAGE, Check, Copy, Get, List, Promise, Request, Row, Write
 from barrel_p2p.support.backoff import Backoff
 
 LAST_VERSION: Final = b"\xff" * versions.SIZE
 CONTENTION: Final = Backoff(0.01, TICK_S)  # The longest pause between two attempts to take a key.
+
+_version_of: Final = attrgetter("version")
 
 
 class _History(Struct, gc=False):
@@ -86,7 +89,7 @@ class _Claim(Claim):
     history: _History = field(compare=False)
 
 
-class Registers(Store):
+class Registers(PagedStore):
     """The ``Store`` of one kind.
 
     Args:
@@ -286,6 +289,41 @@ class Registers(Store):
             if round.result == "granted":
                 return newest.data or None
             refused = newest.version
+
+    async def read_first(self, kind: str, keys: Sequence[bytes]) -> list[bytes | None]:
+        """One round reads all keys on which the replicas agree. Any other key needs the rules of ``read``."""
+        if len(keys) == 1:  # This needs a majority only for one partition.
+            return [await self.read(kind, keys[0])]
+        round = await self._until_answered(Copy(list(keys[:PAGE])), None)
+        pages = [reply.rows for reply in round.grants.values()]
+        count = max(1, min(map(len, pages)))
+        states: list[bytes | None] = [None] * count
+        disputed = []
+        for place, key in enumerate(keys[:count]):
+            rows = [page[place] for page in pages if place < len(page)]
+            if len(rows) < len(pages) or not self._are_same(key, rows, round):
+                disputed.append(place)
+                continue
+            newest = max(rows, key=_version_of)
+            if newest.version == NO_VERSION:
+                self._require_all_states()
+            states[place] = newest.data or None
+        settled = await asyncio.gather(*(self.read(kind, keys[place]) for place in disputed))
+        for place, state in zip(disputed, settled, strict=True):
+            states[place] = state
+        return states
+
+    def _are_same(self, key: bytes, rows: list[Row], round: Round) -> bool:
+        """Whether a majority has the newest version whole. ``rows`` has one row of each voter that has granted."""
+        if any(row.is_damaged or row.key != key or len(row.data or b"") != row.size for row in rows):
+            return False
+        newest = max(map(_version_of, rows))
+        holders = [voter_id for voter_id, row in zip(round.grants, rows, strict=True) if row.version == newest]
+        if len(holders) == len(rows):
+            return True
+        # Among more than five voters, most have no replica of the key. The roster may have changed since the round.
+        groups = () if self._machine.roster is None else self._driver.rounds.groups(key[0])
+        return bool(groups) and all(group in round.groups for group in groups) and are_majorities(holders, groups)
 
     async def keys(self, kind: str) -> AsyncIterator[bytes]:
         self._require_all_states()

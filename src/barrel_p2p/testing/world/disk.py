@@ -159,6 +159,9 @@ class SimulatedDisk(Checkpoints):
     def exists(self, name: str) -> bool:
         return name in self._drive.cached
 
+    def names(self, folder: str) -> list[str]:
+        return sorted(name.removeprefix(f"{folder}/") for name in self._drive.cached if name.startswith(f"{folder}/"))
+
     def touch(self, name: str) -> None:
         self._drive.cached.setdefault(name, b"")
 

@@ -1,0 +1,65 @@
+"""The entries of a persistent map, as a backup of the cluster has them.
+
+The key is a term. The value is the term ``{Value, IsFormer}``. ``IsFormer`` is true if a release up to 0.3.0 may have
+written the entry, so that a key with enums still adopts it after a restore, see ``former``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from typing import Any
+
+from barrel_p2p.errors import Refused
+from barrel_p2p.maps.former import MARK
+from barrel_p2p.maps.map import ReplicatedMap
+from barrel_p2p.support.shown import shown
+from barrel_p2p.term.former_keys import has_byte_list
+from barrel_p2p.term.keys import is_same_term, term_key
+from barrel_p2p.term.tolerance import passing_on, unchecked
+
+
+class MapBackup:
+    def __init__(self, opened: ReplicatedMap[Any, Any]) -> None:
+        self._map = opened
+        self._codec = opened._codec
+        self.replica = opened._replica
+
+    async def entries(self) -> AsyncGenerator[tuple[bytes, bytes], None]:
+        """Yield the entries of one moment."""
+        encode = self._codec.encode
+        for entry in list(self._map._view.values()):
+            is_former = not entry.stamp & MARK and has_byte_list(entry.key)
+            yield passing_on(encode, entry.key), passing_on(encode, (entry.value, is_former))
+
+    def restore(self, entries: list[tuple[bytes, bytes]], *, overwrites: bool) -> tuple[int, list[bytes]]:
+        """Return the number of keys that keep their values, and those of them whose values differ."""
+        kept = 0
+        differing = []
+        with self._map._batch():
+            for encoded, data in entries:
+                key = self._codec.decode(encoded)
+                value, is_former = self._codec.decode(data)
+                old = self._map._view.get(term_key(key))
+                if old is None or overwrites:
+                    unchecked(self._put, key, value, is_former)
+                    continue
+                kept += 1
+                if not is_same_term(self._codec.decode(passing_on(self._codec.encode, old.value)), value):
+                    differing.append(encoded)
+        return kept, differing
+
+    def _put(self, key: Any, value: Any, is_former: bool) -> None:
+        opened = self._map
+        try:
+            if is_former:
+                opened._commit(opened._state.prepare_put(key, value, opened._begin_write()))
+            else:
+                opened._put(key, value)
+        except ValueError as error:
+            raise Refused(f"the map {opened.name} refuses the key {shown(key, 200)} of the backup: {error}") from None
+
+    async def sync(self) -> None:
+        await self._map.synced()
+        assert self._map._file is not None
+        self._map._file.complete()
+        await self._map._file.sync()
