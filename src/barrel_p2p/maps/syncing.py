@@ -125,21 +125,28 @@ class Syncing:
         missing = [node for node in self.sources(progress.name) if node not in progress.merged]
         half_copied = progress.replica.machine.incomplete_from
         if half_copied is not None and not missing:
-            # The last source has gone in the middle of its copy. If it has left, there is nothing to wait for, not
-            # even a join. If this node is cut off, the rest of the copy is still due.
-            if self._may_be_cut_off_from(half_copied) and half_copied not in progress.merged:
-                missing = [half_copied]
-        elif not self.has_joined:
+            return self._step_after_broken_copy(progress, half_copied)
+        if not self.has_joined:
             return _Step.JOIN, []
+        return self._step_towards(progress, missing)
+
+    def _step_after_broken_copy(self, progress: _Progress, source: Atom) -> tuple[_Step, list[Atom]]:
+        """The last source counts as gone, and has sent only a part of its copy.
+
+        The step is never ``JOIN``: that source may have been all of the cluster, and then no join would come.
+        """
+        may_be_cut_off = not self._overlay.responsive and not self._table[source].has_exited
+        if may_be_cut_off and source not in progress.merged:  # It only seems gone, so the rest is still due.
+            return self._step_towards(progress, missing=[source])
+        return self._step_towards(progress, missing=[])  # The rest has gone with it, and ``_finish`` warns.
+
+    def _step_towards(self, progress: _Progress, missing: list[Atom]) -> tuple[_Step, list[Atom]]:
         untried = [node for node in missing if node not in progress.failed]
         if untried:
             return _Step.PULL, untried
         if missing:
             return _Step.PAUSE, missing
         return (_Step.DONE if progress.knows_leases else _Step.AWAIT_LEASES), []
-
-    def _may_be_cut_off_from(self, node: Atom) -> bool:
-        return not self._overlay.responsive and not self._table[node].has_exited
 
     async def _wait_for_cluster(self) -> None:
         if refusal := self._overlay.refusal():

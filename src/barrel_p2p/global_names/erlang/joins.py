@@ -250,13 +250,15 @@ class Joins:
             core.insert(name, pid, method, core.pid)
         if not core.is_foreign(pid.node):  # Python members tell each other their names.
             return
-        if ours is not None and ours.pid.node == core.me and not await self._wins_clash(erlang, row, ours):
-            return
+        if ours is not None and ours.pid.node == core.me:
+            winner = await self._settle_clash(erlang, row, ours)
+            if winner != pid:
+                return
         if pid.node in core.erlang and core.where(name) != pid:
             core.insert(name, pid, method, core.pid)
 
-    async def _wins_clash(self, erlang: Atom, row: Row, ours: Entry) -> bool:
-        """Take the name from each loser, and return whether the row's process keeps it. Both may lose."""
+    async def _settle_clash(self, erlang: Atom, row: Row, ours: Entry) -> Any:
+        """Take the name from each loser, and return the winner. If that is neither process, both have lost."""
         core = self._core
         name, pid, method = row
         winner = await self._resolve(ours, pid, method)
@@ -265,7 +267,7 @@ class Joins:
         if winner != pid:
             await displace(core, name, pid, erlang)
             await withdraw(core, name, pid)
-        return bool(winner == pid)
+        return winner
 
     async def _resolve(self, ours: Entry, theirs: Pid, method: Any) -> Any:
         """As in OTP, the node with the smaller name runs its function. If it fails to, the peer's process wins."""
