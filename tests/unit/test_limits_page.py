@@ -73,7 +73,6 @@ LIMITS = {
     "candidates": [candidates.MAX_CANDIDATES],
     "reminders": [reminders.MAX_REMINDERS, in_bytes(reminders.MAX_PAYLOAD), in_bytes(reminders.MAX_BYTES)],
     "entity-record": [in_bytes(store_wire.MAX_RECORD)],
-    "request-ids": [replies.MAX_EXTERNAL],
     "retryable-calls": [replies.MAX_PINNED],
     "held-replies": [replies.MAX_HELD],
     "reminder-functions": [runs.MAX_RUNNING],
