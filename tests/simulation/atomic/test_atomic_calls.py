@@ -14,6 +14,7 @@ from barrel_p2p.errors import NodeDown, StaleEpoch
 from barrel_p2p.process import bounded
 from harness.internals import service_behind
 from harness.storage.database import Database
+from harness.storage.records import remember_only
 from harness.stories import story
 
 either_store = pytest.mark.parametrize("make_store", [lambda: None, Database], ids=["embedded", "database"])
@@ -222,8 +223,8 @@ async def test_the_record_of_a_hot_key_follows_its_callers_and_not_their_calls(w
 
 
 @story
-async def test_a_key_remembers_its_last_outside_ids_and_makes_a_rush_wait(world, monkeypatch):
-    monkeypatch.setattr(replies, "MAX_EXTERNAL", 5)
+async def test_a_key_without_pages_remembers_its_last_outside_ids_and_makes_a_rush_wait(world, monkeypatch):
+    remember_only(monkeypatch, 5)
     monkeypatch.setattr(replies, "MAX_PINNED", 8)
     (host,) = await bank(world, size=1)
     for number in range(20):
@@ -399,7 +400,7 @@ async def test_a_full_record_keeps_its_replies_on_a_host_whose_clock_is_ahead(wo
 @pytest.mark.parametrize("others", ["many", "large"])
 @story
 async def test_pinned_replies_take_no_room_from_the_last_outside_ids(world, monkeypatch, others):
-    monkeypatch.setattr(replies, "MAX_EXTERNAL", 3)
+    remember_only(monkeypatch, 3)
     monkeypatch.setattr(replies, "MAX_BYTES", 1000)
     gone, host, _ = await bank(world)
     if others == "many":
@@ -463,7 +464,7 @@ def test_mistakes_are_named():
 @pytest.mark.parametrize("restarts", [False, True], ids=["in one process", "in two"])
 @story
 async def test_a_caller_keeps_its_reply_when_another_one_with_its_id_is_done(world, monkeypatch, has_run, restarts):
-    monkeypatch.setattr(replies, "MAX_EXTERNAL", 2)
+    remember_only(monkeypatch, 2)
     owner, other = owner_and_other(await bank(world), "ann")
     send, may_repeat = caller.gen_call, False
 
@@ -496,7 +497,7 @@ async def test_a_caller_keeps_its_reply_when_another_one_with_its_id_is_done(wor
 
 @story
 async def test_an_id_with_very_many_callers_is_pinned_until_their_timeouts(world, monkeypatch):
-    monkeypatch.setattr(replies, "MAX_EXTERNAL", 1)
+    remember_only(monkeypatch, 1)
     (host,) = await bank(world, size=1)
     add = Account.ref("ann", timeout=5, request_id="order").add
     await asyncio.gather(*(host.run(add, 1) for _ in range(5 * replies.MAX_CALLERS)))

@@ -23,13 +23,12 @@ from barrel_p2p import (
 )
 from barrel_p2p.entities.atomic import caller, replies
 from barrel_p2p.entities.atomic.arguments import normal_digest
-from barrel_p2p.entities.atomic.wire import CallHeader, digest
 from barrel_p2p.entities.keys import Key
-from barrel_p2p.entities.record.record import EMPTY, HOLD_S, Reply, decode
+from barrel_p2p.entities.record.record import HOLD_S, decode
 from barrel_p2p.servers.methods import methods_of
-from harness.costs import work_of
-from harness.internals import kernel_of, service_behind
+from harness.internals import service_behind
 from harness.logs import logged
+from harness.storage.records import remember_only
 from harness.stories import story
 
 
@@ -189,7 +188,8 @@ def test_a_new_field_of_a_named_tuple_counts_only_if_it_differs_from_its_default
 @pytest.mark.slow
 @story
 async def test_a_reply_is_held_until_its_reminder_has_finished_and_blocks_no_other_caller(world, monkeypatch):
-    for limit in "MAX_EXTERNAL", "MAX_PINNED", "MAX_HELD":
+    remember_only(monkeypatch, 2)
+    for limit in "MAX_PINNED", "MAX_HELD":
         monkeypatch.setattr(replies, limit, 2)
     may_finish = False
 
@@ -226,7 +226,7 @@ async def test_one_run_may_make_more_calls_with_its_own_ids_than_a_key_can_hold(
 @pytest.mark.parametrize("amount", [1, -1], ids=["answered", "refused"])
 @story
 async def test_a_late_call_of_a_replaced_process_has_no_effect(world, monkeypatch, amount):
-    monkeypatch.setattr(replies, "MAX_EXTERNAL", 1)
+    remember_only(monkeypatch, 1)
     send, delayed = caller.gen_call, []
 
     async def delay_first(kind, to, request, *rest):
@@ -315,21 +315,3 @@ async def test_an_attribute_that_makes_refusals_slow_is_named_once(world, monkey
         with pytest.raises(SoldOut):
             await host.run(tea().add, -1)
     assert len(logged(world, "because self.lock can")) == 1
-
-
-@pytest.mark.slow
-@story
-async def test_the_work_for_a_call_does_not_grow_with_the_ids_of_its_key(world):
-    table, work = replies.Replies(kernel_of((await shop(world)).node), {}), []
-
-    def call():
-        header = CallHeader(digest(len(work)), is_external=True, ticket=digest(-len(work)))
-        assert table.has_room(header)
-        table.pin(header, Reply(b"reply", b"", True, 0, 0))
-        table.store_in(EMPTY)
-        table.acknowledge([header.ticket])
-
-    for _ in range(1000):
-        work.append(work_of(call).calls)
-    assert list(decode(table.store_in(EMPTY).encode()).replies.items()) == list(table.stored.items())
-    assert len(table.stored) == replies.MAX_EXTERNAL and min(work[-10:]) < 1.5 * min(work[:10])

@@ -17,7 +17,7 @@ from barrel_p2p import CallTimeout, Entity, Refused, idempotency_key, method
 from barrel_p2p.entities.atomic import replies
 from barrel_p2p.testing.world import Killed, World
 from harness.samples import seeds
-from harness.storage.records import count_held, record_of
+from harness.storage.records import count_held, record_of, remember_only
 
 pytestmark = pytest.mark.slow
 
@@ -281,8 +281,12 @@ async def run_bank(world):
 
 
 @pytest.mark.parametrize("seed", seeds(2, first=1))
-def test_every_transfer_ends_the_money_is_exact_and_no_reply_stays_held(seed, monkeypatch, tmp_path):
+@pytest.mark.parametrize("has_pages", [True, False], ids=["with pages", "beside an older host"])
+def test_every_transfer_ends_the_money_is_exact_and_no_reply_stays_held(seed, has_pages, monkeypatch, tmp_path):
     world = World(seed)
-    monkeypatch.setattr(replies, "MAX_EXTERNAL", 1)  # as if hundreds of other calls came between any two
+    if has_pages:
+        monkeypatch.setattr(replies, "MAX_SETTLED", 1)
+    else:
+        remember_only(monkeypatch, 1)  # as if hundreds of other calls came between any two
     monkeypatch.setattr(Account, "bank", Bank(world, tmp_path))
     world.play(run_bank, limit=9 * DAY + 3600)

@@ -13,7 +13,7 @@ from barrel_p2p.entities.atomic.receiver import AckReceiver
 from barrel_p2p.entities.atomic.wire import Ack, encode_acks
 from barrel_p2p.entities.record.record import decode
 from harness.internals import service_behind
-from harness.storage.records import count_held, record_of, store_of
+from harness.storage.records import count_held, record_of, remember_only, store_of
 from harness.stories import story
 
 HOUR = 3600
@@ -76,7 +76,7 @@ class Job(Entity):
 
 @pytest.fixture(autouse=True)
 def events(monkeypatch):
-    monkeypatch.setattr(replies, "MAX_EXTERNAL", 1)  # as if hundreds of other calls came between any two
+    remember_only(monkeypatch, 1)  # as if hundreds of other calls came between any two
     monkeypatch.setattr(Ledger, "events", [])
     return Ledger.events
 
@@ -257,7 +257,7 @@ async def test_an_outbox_that_ends_between_two_backups_pays_once(world, monkeypa
     async def work(self):
         await book()
 
-    monkeypatch.setattr(replies, "MAX_EXTERNAL", 256)
+    remember_only(monkeypatch, 256)
     host, _ = await shop(world, work)
     await host.run(Job.ref(1).later, 5)
     await host.run(host.node.entities.backup, Job, tmp_path / "jobs")

@@ -11,8 +11,8 @@ never. A callee forgets a reply in three ways, and a rule keeps attempts from co
 3. The guard of a released hold ends. Only a replaced process could still make the call. So each attempt of such a call
    first checks that its process still owns its entity. The guard outlasts the call's retries, up to a day.
 
-There is one exception. A call may drop its hold at a full callee. It is then safe from a repeated run only while its id
-is among the callee's most recent ones. A call with an ``idempotency_key`` keeps its hold.
+There is one exception. A call may drop its hold at a full callee. It is then safe from a repeated run only for the
+day for which any external id is remembered. A call with an ``idempotency_key`` keeps its hold.
 """
 
 from __future__ import annotations

@@ -21,8 +21,9 @@ from msgspec import Struct
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic import wire
+from barrel_p2p.entities.atomic.archive import Archive
 from barrel_p2p.entities.atomic.arguments import former_digests, normal_digest
-from barrel_p2p.entities.atomic.replies import Replies
+from barrel_p2p.entities.atomic.replies import Replies, outlasts_retries
 from barrel_p2p.entities.atomic.running import AtomicState, EntityProcess, Run, atomic_state, running
 from barrel_p2p.entities.atomic.wire import RETRY, CallHeader
 from barrel_p2p.entities.record.record import HOLD_S, Change, Record
@@ -131,25 +132,82 @@ class AtomicMethods:
         self, entity: EntityProcess, state: AtomicState, request: _Request, header: CallHeader
     ) -> bytes | Refused | None:
         """The stored reply to a call, or why it can't run. None if it may run."""
-        replies = state.replies
-        replies.acknowledge(header.acknowledged)
-        header.id = _stored_id(entity, replies, header.id, request.given)
-        stored = replies.find(header.id)
+        state.replies.acknowledge(header.acknowledged)
+        if header.is_external:
+            header.id = await self._stored_id(entity, state, header.id, request.given)
+        stored = state.replies.find(header.id)
+        is_in_record = stored is not None
+        if stored is None and header.is_external and state.replies.chains:
+            stored = await self._find_in_pages(entity, state, header.id)
         if stored is None:
             if self._fenced.pop(header.ticket, False):  # A retry proves that its caller still has its claim.
                 return Refused((RETRY, "its caller may have been replaced"))
-            if replies.has_room(header) or await self._wait_for_room(entity, state, request.call, header):
-                return None
-            if replies.has_aged:  # A full key writes nothing else, and its next process must not count anew.
-                await self._store_replies(entity)
-            return Refused((RETRY, wire.FULL))
+            return await self._make_room(entity, state, request.call, header)
         if not stored.value:
             return Refused((RETRY, "the run that has used its id has just finished"))
         if not request.is_retry_of(stored):
             return Refused(wire.ID_REUSED.format(entity.activity, f"{request.given!r:.200}"))
-        if not replies.is_pinned_for(header):  # A further caller of an id may lose its answer too.
+        if not is_in_record:
+            if outlasts_retries(stored, header, self._context.calendar.wall_ms()):
+                return stored.value
+            if (refusal := await self._make_room(entity, state, request.call, header)) is not None:
+                return refusal
+        if not state.replies.is_pinned_for(header):  # A further caller of an id may lose its answer too.
             await entity.write(partial(self._with_reply, entity, header, stored))
         return stored.value
+
+    async def _make_room(
+        self, entity: EntityProcess, state: AtomicState, call: Call, header: CallHeader
+    ) -> Refused | None:
+        """None if the record can take the reply to this call."""
+        if not (state.replies.has_room(header) or await self._wait_for_room(entity, state, call, header)):
+            if state.replies.has_aged:  # A full key writes nothing else, and its next process must not count anew.
+                await self._store_replies(entity)
+            return Refused((RETRY, wire.FULL))
+        if state.replies.fills_page():
+            await self._add_pages(entity, state)
+        if header.is_external and entity.lease.layout.has_older_host and not state.replies.chains:
+            state.replies.forget_oldest()
+        return None
+
+    async def _stored_id(self, entity: EntityProcess, state: AtomicState, id_: bytes, given: Any) -> bytes:
+        """The id of a call, or the id under which 0.3.0 has stored its reply."""
+        former = former_form(given)
+        if former is None or id_ != wire.external_id(given):
+            return id_
+        former_id = wire.external_id(former)
+        reply = state.replies.stored.get(former_id) or await self._find_in_pages(entity, state, former_id)
+        if reply is None or PLAIN_ID in reply.callers:
+            return id_
+        if id_ in state.replies.stored or await self._find_in_pages(entity, state, id_):
+            text = "%s has run the request_id %.200r twice, on 0.3.0 and on 0.4.0. Check its state"
+            log.warning(text, entity.activity, given)
+            return id_
+        text = "%s takes the request_id %.200r for a retry of %.200r, because these were one id up to 0.3.0"
+        log.warning(text, entity.activity, given, former)
+        return former_id
+
+    async def _find_in_pages(self, entity: EntityProcess, state: AtomicState, id_: bytes) -> StoredReply | None:
+        archive = self._archive(entity, state)
+        if archive.rules_out(state.replies.chains, id_):
+            return None
+        with entity.lease.waiting_for_pages():
+            return await archive.find(state.replies.chains, id_)
+
+    async def _add_pages(self, entity: EntityProcess, state: AtomicState) -> None:
+        """Move the settled replies to pages. The record names these with its next write, and until then has both."""
+        replies = state.replies
+        while replies.fills_page() and (replies.chains or entity.lease.layout.may_have_pages):
+            with entity.lease.waiting_for_pages():
+                chains, ids = await self._archive(entity, state).add(replies.chains, replies.settled())
+            if not ids:
+                return
+            replies.move_to(chains, ids)
+
+    def _archive(self, entity: EntityProcess, state: AtomicState) -> Archive:
+        if state.archive is None:
+            state.archive = Archive(self._context, entity.lease.pages())
+        return state.archive
 
     async def _wait_for_room(self, entity: EntityProcess, state: AtomicState, call: Call, header: CallHeader) -> bool:
         """Wait for acknowledgements that are under way. A call that is sent back would lose its place in the order.
@@ -270,24 +328,6 @@ class AtomicMethods:
             )
             log.warning(text, server._title, ", ".join(names) or "its large state")
         return None
-
-
-def _stored_id(entity: EntityProcess, replies: Replies, id_: bytes, given: Any) -> bytes:
-    """The id of a call, or the id under which 0.3.0 has stored its reply."""
-    former = former_form(given)
-    if former is None or id_ != wire.external_id(given):
-        return id_
-    former_id = wire.external_id(former)
-    if former_id not in replies.stored or PLAIN_ID in replies.stored[former_id].callers:
-        return id_
-    if id_ not in replies.stored:
-        text = "%s takes the request_id %.200r for a retry of %.200r, because these were one id up to 0.3.0"
-        log.warning(text, entity.activity, given, former)
-        return former_id
-    log.warning(
-        "%s has run the request_id %.200r twice, on 0.3.0 and on 0.4.0. Check its state", entity.activity, given
-    )
-    return id_
 
 
 def _was_raised(result: Any) -> bool:

@@ -19,7 +19,7 @@ given in a run                     yes       a hold   at the end of a run
 =================================  ========  =======  ===================
 
 An *external* id is one that a program has chosen. Several callers may share it, so each has a *ticket*, and
-acknowledges only that. The callee then still remembers its most recent external ids.
+acknowledges only that. The callee then still remembers the id for a day.
 
 ``idempotency_key()`` makes an id that is unique to a run, and the same in each repetition. ``run.keys`` has those of
 this run. A key of another run counts as any given id, except that no key ever drops its hold.

@@ -85,7 +85,7 @@ class AckReceiver:
     def _with_ack(self, key: Key, ack: Ack, record: Record) -> Record:
         entity = self._entities.get(key.id)
         if entity is None:
-            replies = Replies(self._context, record.replies)
+            replies = Replies(self._context, record)
         else:
             replies = atomic_state(self._context, entity, record).replies
         replies.apply(ack)

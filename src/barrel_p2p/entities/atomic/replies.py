@@ -1,15 +1,17 @@
-"""Which replies a record keeps: those that are pinned, and those of the most recent external ids.
+"""Which replies a record keeps: those that are pinned, and those of the latest external ids.
 
 A reply is *pinned* until its callers have acknowledged it, or can't retry any more. That time is counted on the
 monotonic clock of the process, and begins again in the next process. The wall clock only ends it an hour later, so
 hosts may disagree by that much.
 
+The reply to an external id is *settled* once no caller pins it. It stays for a day. Settled replies leave the record
+in batches, for the pages of the key (``archive``). Only beside a host that can't read pages are the oldest forgotten.
+
 A *held* reply belongs to a run of an entity, which releases it (``holds``). It expires only if nobody renews it, see
-``Reply.aged``. Held replies have a budget of their own, so unfinished work neither blocks other callers nor displaces
-their ids.
+``Reply.aged``. Held replies have a budget of their own, so unfinished work doesn't block other callers.
 
 A process that was replaced may still have a call under way when its successor releases the reply. So a release may
-leave a *guard*: the id stays until that call has timed out, but the value is dropped like that of any recent id.
+leave a *guard*: the id stays until that call has timed out, even if its value is forgotten.
 
 A run keeps its earlier replies while it waits for room, so runs could fill a budget and wait for each other. Therefore
 the budget grows with each step of a run, towards twice its size. The run that has come furthest finds room that no
@@ -18,7 +20,7 @@ other run can have taken.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from msgspec import Struct
@@ -26,14 +28,23 @@ from msgspec.structs import replace
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.wire import DIGEST_BYTES, Ack, CallHeader
-from barrel_p2p.entities.record.record import HOLD_S, EncodedReplies, Record, Reply, encode_entry
+from barrel_p2p.entities.record.record import (
+    EXTERNAL_MS,
+    HOLD_S,
+    SKEW_MS,
+    Chain,
+    EncodedReplies,
+    Record,
+    Reply,
+    encode_entry,
+)
 
-SKEW_MS: Final = 3_600_000
-EXTERNAL_MS: Final = 86_400_000  # How long an external id is remembered: one day.
-MAX_EXTERNAL: Final = 256  # The number of recent external ids that a key remembers.
+MAX_SETTLED: Final = 64  # So many settled replies go to a page. Each write carries them, and a page costs two writes.
+MAX_SETTLED_BYTES: Final = 64 << 10
+MAX_EXTERNAL: Final = 256  # The number of external ids that a key without pages remembers.
 MAX_PINNED: Final = 1024  # The most replies that a key keeps for retries. Further calls wait.
 MAX_HELD: Final = 4096  # The most replies held for entities. Small ones then take a sixth of the largest record.
-MAX_BYTES: Final = 512 << 10  # The limit for the values in each of these three groups.
+MAX_BYTES: Final = 512 << 10  # The limit for the values in each of the last three groups.
 GUARD_BYTES: Final = 4  # A guard is stored among the tickets, as its number of seconds.
 MAX_CALLERS: Final = 8  # With more tickets than this, a reply stays pinned until the timeouts of its callers.
 SWEEP_S: Final = 1.0  # The shortest interval between two searches for expired pins.
@@ -44,6 +55,7 @@ class _Group(Struct, gc=False):
     """The replies that share a budget, oldest first."""
 
     limit: int
+    max_bytes: int
     sizes: dict[bytes, int] = {}
     total: int = 0
 
@@ -55,7 +67,7 @@ class _Group(Struct, gc=False):
         self.total -= self.sizes.pop(id_, 0)
 
     def usage(self, more: int = 0) -> float:
-        return max((len(self.sizes) + more) / self.limit, self.total / MAX_BYTES)
+        return max((len(self.sizes) + more) / self.limit, self.total / self.max_bytes)
 
 
 class Replies:
@@ -63,23 +75,26 @@ class Replies:
 
     Attributes:
         stored: The replies as the record has them. If the record has others, this object is outdated.
+        chains: The pages of the key. They change in one write with the replies.
         has_aged: Holds have aged since the last ``store_in``.
     """
 
-    def __init__(self, context: ServiceContext, stored: Mapping[bytes, Reply]) -> None:
+    def __init__(self, context: ServiceContext, record: Record) -> None:
         self._context = context
-        self.stored = stored
+        self.stored = record.replies
+        self.chains = record.chains
         self.has_aged = False
         self._all: dict[bytes, Reply] = {}
         self._entries: dict[bytes, bytes] = {}  # The encoded form of each reply.
         self._deadlines: dict[bytes, float] = {}  # of pinned and held replies
         self._aging_ms: dict[bytes, int] = {}  # of held replies
         self._ids: dict[bytes, bytes] = {}  # by ticket
-        self._recent = _Group(MAX_EXTERNAL)
-        self._pinned = _Group(MAX_PINNED)
-        self._held = _Group(MAX_HELD)
+        self._recent = _Group(MAX_EXTERNAL, MAX_BYTES)  # The external replies that aren't held.
+        self._settled = _Group(MAX_SETTLED, MAX_SETTLED_BYTES)  # Those of them that have at most a guard.
+        self._pinned = _Group(MAX_PINNED, MAX_BYTES)
+        self._held = _Group(MAX_HELD, MAX_BYTES)
         self._sweep_at = context.now()
-        for id_, reply in stored.items():
+        for id_, reply in record.replies.items():
             self._put(id_, reply)
 
     def find(self, id_: bytes) -> Reply | None:
@@ -136,24 +151,51 @@ class Replies:
         for ticket in tickets:
             self._release(ticket, 0)
 
+    def fills_page(self) -> bool:
+        return self._settled.usage() >= 1
+
+    def settled(self) -> Iterator[tuple[bytes, Reply]]:
+        """Yield the settled replies as a page has them. A page outlasts any guard."""
+        for id_ in self._settled.sizes:
+            reply = self._all[id_]
+            yield id_, replace(reply, pinned_s=0, callers=tuple(_digests(reply)))
+
+    def move_to(self, chains: tuple[Chain, ...], ids: Iterable[bytes]) -> None:
+        """A new page of these chains has the replies to these ids."""
+        self.chains = chains
+        for id_ in ids:
+            if id_ in self._all:  # It may have expired meanwhile.
+                self._unindex(id_)
+                self._recent.discard(id_)
+                self._delete(id_)
+
+    def forget_oldest(self) -> None:
+        """Make room for one more external id, in a record that can't have pages."""
+        while self._recent.usage(1) > 1:
+            self._evict(next(iter(self._recent.sizes)))
+
     def store_in(self, record: Record) -> Record:
         wall_ms = self._context.calendar.wall_ms()
         while self._recent.sizes:
             oldest = next(iter(self._recent.sizes))
-            if self._recent.usage() <= 1 and self._all[oldest].until_ms > wall_ms:
+            if self._all[oldest].until_ms > wall_ms:
                 break
-            self._evict(oldest, wall_ms)
+            self._evict(oldest)
+        if self.chains:
+            self.chains = tuple(chain for chain in self.chains if chain.until_ms > wall_ms)
         aging_ms = min(self._aging_ms.values(), default=None)
         self.stored = EncodedReplies(self._all, self._entries.values(), aging_ms)
         self.has_aged = False
-        return replace(record, replies=self.stored)
+        return replace(record, replies=self.stored, chains=self.chains)
 
-    def _evict(self, id_: bytes, wall_ms: int) -> None:
+    def _evict(self, id_: bytes) -> None:
         reply = self._all[id_]
         self._recent.discard(id_)
+        self._settled.discard(id_)
         if id_ not in self._deadlines:
             self._delete(id_)
         elif _is_only_guarded(reply):
+            wall_ms = self._context.calendar.wall_ms()
             until_ms = min(reply.until_ms, wall_ms + 1000 * reply.pinned_s + SKEW_MS)
             self._set(id_, replace(reply, value=b"", until_ms=until_ms))
 
@@ -185,7 +227,7 @@ class Replies:
             self._unpin(id_, guard_s)
 
     def _unpin(self, id_: bytes, guard_s: int) -> None:
-        """A held reply becomes the most recent external one, because its entity may have passed the id on."""
+        """A held reply stays for a day from now on, because its entity may have passed the id on."""
         reply = self._all[id_]
         self._unindex(id_)
         if id_ not in self._recent.sizes:
@@ -201,6 +243,8 @@ class Replies:
         size = len(reply.value)
         if reply.is_external and size and not reply.is_held:
             self._recent.add(id_, size)
+            if not reply.pinned_s or _is_only_guarded(reply):
+                self._settled.add(id_, size)
         else:
             self._recent.discard(id_)
         if not reply.pinned_s:
@@ -217,6 +261,7 @@ class Replies:
 
     def _unindex(self, id_: bytes) -> None:
         self._deadlines.pop(id_, None)
+        self._settled.discard(id_)
         self._held.discard(id_)
         self._pinned.discard(id_)
         for ticket in (id_, *self._all[id_].callers):
@@ -235,6 +280,11 @@ class Replies:
         del self._all[id_]
         del self._entries[id_]
         self._aging_ms.pop(id_, None)
+
+
+def outlasts_retries(reply: Reply, header: CallHeader, wall_ms: int) -> bool:
+    """Whether a reply in a page needs no pin for this caller."""
+    return header.pinned_s < HOLD_S and reply.until_ms >= wall_ms + 1000 * header.pinned_s + SKEW_MS
 
 
 def restored(reply: Reply, wall_ms: int) -> Reply:

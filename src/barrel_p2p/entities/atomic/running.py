@@ -10,6 +10,7 @@ from typing import Any, Final, Protocol
 from msgspec import Struct
 
 from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.entities.atomic.archive import Archive
 from barrel_p2p.entities.atomic.replies import Replies
 from barrel_p2p.entities.atomic.wire import digest
 from barrel_p2p.entities.keys import Key
@@ -77,6 +78,7 @@ class AtomicState(Struct):
     """What the atomic calls of one process share.
 
     Attributes:
+        archive: It exists once the key has pages.
         run: The method that runs. Changes are staged in it.
         has_failed: The process ends, because its memory may differ from its record.
         starts_again: That was no crash, so its successor gets its timers.
@@ -85,6 +87,7 @@ class AtomicState(Struct):
     """
 
     replies: Replies
+    archive: Archive | None = None
     run: Run | None = None
     has_failed: bool = False
     starts_again: bool = False
@@ -100,9 +103,9 @@ class AtomicState(Struct):
 def atomic_state(context: ServiceContext, entity: EntityProcess, record: Record) -> AtomicState:
     """Return the state of a process, with an index of the replies that this record has."""
     if entity.atomic is None:
-        entity.atomic = AtomicState(Replies(context, record.replies))
+        entity.atomic = AtomicState(Replies(context, record))
     elif entity.atomic.replies.stored is not record.replies:
-        entity.atomic.replies = Replies(context, record.replies)
+        entity.atomic.replies = Replies(context, record)
     return entity.atomic
 
 

@@ -121,7 +121,7 @@ def _copy(states: StateStore, key: Key, former: Record) -> Record:
     reminders = {name: former.reminders[name].moved() for name in _oldest_reminders(former)}
     holds = {run: former.holds[run] for run in _oldest_runs(former)}
     term = stored_key(states.context, key) if reminders else b""
-    return Record(former.state, term, reminders, former.replies, holds)
+    return Record(former.state, term, reminders, former.replies, holds, chains=former.chains)
 
 
 def _rest(key: Key, row: bytes, former: Record) -> Record:

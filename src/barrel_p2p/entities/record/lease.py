@@ -18,10 +18,12 @@ from typing import Any
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record import record as records
 from barrel_p2p.entities.record.former import adopt, with_origin
+from barrel_p2p.entities.record.layout import Layout
+from barrel_p2p.entities.record.pages import Pages
 from barrel_p2p.entities.record.record import Change, Record
 from barrel_p2p.entities.record.schema import StateCodec, has_atomic_methods, state_type
 from barrel_p2p.entities.record.store import StateStore
-from barrel_p2p.entities.record.waits import StoreWaits
+from barrel_p2p.entities.record.waits import StoreWaits, Wait
 from barrel_p2p.errors import StaleEpoch, StateUnavailable
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.storage.contract import MAX_RECORD, MAX_STATE, Claim, unavailable
@@ -108,6 +110,10 @@ class StateLease:
         """The record with all changes that have begun. It is empty until there is a claim."""
         return self._record
 
+    @property
+    def layout(self) -> Layout:
+        return self._states.layout
+
     def expire(self) -> None:
         self._valid_until = -inf
 
@@ -146,6 +152,15 @@ class StateLease:
             with self._waits.watch(self._key) as wait:
                 wait.is_measured = False  # It happens once, and says nothing about the next request.
                 await self._states.layout.require_records()
+
+    def pages(self) -> Pages:
+        return Pages(self._states.store, self._states.kind, self._key.part)
+
+    def waiting_for_pages(self) -> Wait:
+        """A block in which callers learn why the key waits. It has many requests, so it measures no write."""
+        wait = self._waits.watch(self._key)
+        wait.is_measured = False
+        return wait
 
     async def record(self, max_age_s: float) -> Record:
         """Return the record, confirmed by the store within ``max_age_s``. Raises as ``Store.write`` does."""
@@ -195,7 +210,7 @@ class StateLease:
                 asked = self._context.now()
                 before = self._record
                 record = change(before)
-                if record.replies and record.replies is before.replies:
+                if (record.replies or record.chains) and record.replies is before.replies:
                     record = record.without_old_replies(self._context.calendar.wall_ms())
                 if self._is_plain:
                     record = with_origin(before, record, had_reminders=bool(self.inherited))

@@ -3,8 +3,11 @@
 A record that has only a state is the bytes of that state, as in all releases. Any other record is a header and
 MessagePack. The header is that of ``storage.due`` if the record needs attention at some time, and else ``UNTIMED``.
 
-The header has the version of the layout. Within a version, a structure may only gain last fields that have defaults:
-each release skips the fields that it doesn't know, so hosts of two releases can share a record.
+A record with pages of replies has version 2, and that number follows its header. The header stays, because stores
+index it, and because an earlier release would take any other one for a state.
+
+Within a version, a structure may only gain last fields that have defaults: each release skips the fields that it
+doesn't know, so hosts of two releases can share a record.
 """
 
 from __future__ import annotations
@@ -21,15 +24,19 @@ from barrel_p2p.entities.keys import Key
 from barrel_p2p.errors import DecodeError
 from barrel_p2p.storage import due
 
+VERSION: Final = 2
 UNTIMED: Final = b"BR1-"  # A state begins with the byte 131.
 #: A restore *holds* its reminders until all states are stored, by adding this to their times. No program can set a
 #: time beyond half of it.
 HOLD_MS: Final = 1 << 61
 HOLD_S: Final = 86_400  # A reply that is pinned for this long is *held* for an entity that may run again.
 HOUR_MS: Final = 3_600_000
+SKEW_MS: Final = HOUR_MS  # The clocks of hosts may differ by this much.
+EXTERNAL_MS: Final = 24 * HOUR_MS  # How long an external id is remembered.
 MAX_AGE_H: Final = 24  # A hold that nobody renews or releases ends at this age.
 AGING_STEP_MS: Final = 300_000  # The holds of a key whose hours end within one such step age in one write.
 MAX_HOLDS_BYTES: Final = 256 << 10  # A record lists some 5,000 holds. Further holds are released from memory only.
+_WITH_PAGES: Final = bytes((VERSION,))
 _MAP_32: Final = b"\xdf"  # The tag of a map in MessagePack.
 _NONE: Final[Mapping[Any, Any]] = {}
 
@@ -166,6 +173,34 @@ class RunHolds(Struct, frozen=True, array_like=True, gc=False):
     wait_s: int
 
 
+class PageLink(Struct, frozen=True, array_like=True, gc=False):
+    """A row with older replies, see ``pages``."""
+
+    name: bytes
+    until_ms: int
+
+
+class Chain(Struct, frozen=True, array_like=True, gc=False):
+    """Pages that are found from their newest one. A key has one chain, and after a restore also that of the backup.
+
+    Attributes:
+        until_ms: After this time nobody needs any of them.
+        as_of_ms: The time of the backup that has frozen the chain, or 0. A frozen chain gets no further pages. All
+            that it had then is kept until ``until_ms``, because time in a backup doesn't count.
+    """
+
+    newest: PageLink
+    until_ms: int
+    as_of_ms: int = 0
+
+    def keeps(self, until_ms: int, wall_ms: int) -> bool:
+        """Whether one of its pages or replies, which has that expiry, still counts."""
+        return self.until_ms > wall_ms and until_ms > (self.as_of_ms or wall_ms)
+
+    def frozen(self, wall_ms: int) -> Chain:
+        return replace(self, as_of_ms=self.as_of_ms or wall_ms)
+
+
 class EncodedReplies(dict[bytes, Reply]):
     """Replies with their MessagePack, so that a write doesn't encode all of them again.
 
@@ -197,7 +232,7 @@ class Origin(IntEnum):
 class Record(Struct, frozen=True, array_like=True, gc=False):
     """``key`` is the stored term of a key that its row would give back with other types. Reminders wake that key.
 
-    Most records leave out ``holds`` and ``origin``.
+    Most records leave out ``holds``, ``origin`` and ``chains``.
     """
 
     state: bytes
@@ -206,15 +241,16 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
     replies: Mapping[bytes, Reply]
     holds: Mapping[bytes, RunHolds] = msgspec.field(default_factory=lambda: _NONE)
     origin: Origin = Origin.UNKNOWN
+    chains: tuple[Chain, ...] = ()
 
     @property
     def is_bare(self) -> bool:
-        return not (self.reminders or self.replies or self.holds)
+        return not (self.reminders or self.replies or self.holds or self.chains)
 
     @property
     def has_history(self) -> bool:
         """Whether a process that has not read this record is outdated."""
-        return bool(self.state or self.replies)
+        return bool(self.state or self.replies or self.chains)
 
     def due_ms(self) -> int | None:
         """When a reminder runs next, holds age or must be released, or a record with only replies can be deleted."""
@@ -222,8 +258,9 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
         if self.reminders or self.holds:
             times += [reminder.due_ms for reminder in self.reminders.values()]
             times += [listed.due_ms for listed in self.holds.values() if not self.may_run_again(listed)]
-        elif self.replies and not self.state:
-            times.append(max([reply.until_ms for reply in self.replies.values()]))
+        elif not self.state and (self.replies or self.chains):
+            expiries = [reply.until_ms for reply in self.replies.values()] + [each.until_ms for each in self.chains]
+            times.append(max(expiries))
         aging_ms = self.aging_ms()
         if aging_ms is not None:
             times.append(aging_ms)
@@ -247,21 +284,24 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
             return self.state
         due_ms = self.due_ms()
         fields = [self.state, self.key, self.reminders, getattr(self.replies, "raw", self.replies)]
+        header = UNTIMED if due_ms is None else due.header(due_ms)
+        if self.chains:
+            return header + _WITH_PAGES + _encode([*fields, self.holds, self.origin, self.chains])
         if self.holds or self.origin:
             fields.append(self.holds)
         if self.origin:
             fields.append(self.origin)
-        return (UNTIMED if due_ms is None else due.header(due_ms)) + _encode(fields)
+        return header + _encode(fields)
 
     def with_state(self, state: bytes) -> Record:
-        return Record(state, self.key, self.reminders, self.replies, self.holds, self.origin)
+        return replace(self, state=state)
 
     def with_reminder(self, key: bytes, name: str, reminder: Reminder) -> Record:
-        return Record(self.state, key, {**self.reminders, name: reminder}, self.replies, self.holds, self.origin)
+        return replace(self, key=key, reminders={**self.reminders, name: reminder})
 
     def without_reminder(self, name: str) -> Record:
         reminders = {other: reminder for other, reminder in self.reminders.items() if other != name}
-        return Record(self.state, self.key if reminders else b"", reminders, self.replies, self.holds, self.origin)
+        return replace(self, key=self.key if reminders else b"", reminders=reminders)
 
     def map_reminders(self, change: Callable[[Reminder], Reminder]) -> Record:
         return replace(self, reminders={name: change(reminder) for name, reminder in self.reminders.items()})
@@ -272,7 +312,8 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
             aged = reply.aged(wall_ms)
             if aged is not None:
                 kept[id_] = aged
-        return self if kept == self.replies else replace(self, replies=kept)
+        chains = tuple(chain for chain in self.chains if chain.until_ms > wall_ms)
+        return self if kept == self.replies and chains == self.chains else replace(self, replies=kept, chains=chains)
 
     def with_holds(self, run: bytes, listed: RunHolds) -> Record:
         holds = {**self.holds, run: listed}
@@ -290,7 +331,7 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
 
 class _Tombstone(Record, frozen=True):
     def encode(self) -> bytes:
-        return UNTIMED + _encode(EMPTY)
+        return UNTIMED + _encode([b"", b"", _NONE, _NONE, _NONE, Origin.UNKNOWN])
 
 
 Change = Callable[[Record], Record]
@@ -309,6 +350,14 @@ def decode(data: bytes | None) -> Record:
     if not data.startswith((due.TIMED, UNTIMED)):
         return Record(data, b"", _NONE, _NONE)
     try:
-        return _decode(memoryview(data)[len(UNTIMED) if data.startswith(UNTIMED) else due.HEADER :])
+        return _decode(memoryview(data)[_header_size(data) + has_pages(data) :])
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise DecodeError(f"the stored record is damaged: {error}") from None
+
+
+def has_pages(data: bytes) -> bool:
+    return data.startswith((due.TIMED, UNTIMED)) and data.startswith(_WITH_PAGES, _header_size(data))
+
+
+def _header_size(data: bytes) -> int:
+    return len(UNTIMED) if data.startswith(UNTIMED) else due.HEADER
