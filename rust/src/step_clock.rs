@@ -2,9 +2,12 @@
 //!
 //! On a busy machine a thread also waits for a processor core. That is no fault of the code that it runs, so these waits
 //! don't count. Linux keeps them for each thread. Elsewhere they are 0.
+//!
+//! Garbage collections don't count either. They walk over the objects of the whole program, in whichever step they fall.
 
 use crate::platform::{coarse_now, run_queue_delay};
 use std::cell::Cell;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 /// The limit of asyncio's debug mode.
@@ -19,7 +22,13 @@ struct Clock {
     /// When the waits of the thread were read last, and what they were.
     read: Duration,
     waited: Duration,
+    /// `COLLECTED_NS` at the beginning.
+    collected_ns: u64,
 }
+
+/// The time of all garbage collections so far. Each one stops all threads, so they share it.
+static COLLECTED_NS: AtomicU64 = AtomicU64::new(0);
+static COLLECTION_BEGAN_NS: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
     static CLOCK: Cell<Option<Clock>> = const { Cell::new(None) };
@@ -45,17 +54,32 @@ pub fn lap() -> Option<Duration> {
     took
 }
 
+pub fn collection_begins() {
+    COLLECTION_BEGAN_NS.store(coarse_now().as_nanos() as u64, Relaxed);
+}
+
+pub fn collection_ends() {
+    let began_ns = COLLECTION_BEGAN_NS.swap(0, Relaxed);
+    if began_ns != 0 {
+        let took_ns = (coarse_now().as_nanos() as u64).saturating_sub(began_ns);
+        COLLECTED_NS.fetch_add(took_ns, Relaxed);
+    }
+}
+
 #[inline]
 fn restart(now: Duration) {
+    let collected_ns = COLLECTED_NS.load(Relaxed);
     let clock = match CLOCK.get() {
         Some(clock) if now.saturating_sub(clock.read) < PERIOD => Clock {
             begin: now,
+            collected_ns,
             ..clock
         },
         _ => Clock {
             begin: now,
             read: now,
             waited: run_queue_delay(),
+            collected_ns,
         },
     };
     CLOCK.set(Some(clock));
@@ -65,9 +89,13 @@ fn restart(now: Duration) {
 fn blocked(now: Duration) -> Option<Duration> {
     let clock = CLOCK.get()?;
     let took = now.saturating_sub(clock.begin);
-    (took >= BLOCKED
-        && took.saturating_sub(run_queue_delay().saturating_sub(clock.waited)) >= BLOCKED)
-        .then_some(took)
+    if took < BLOCKED {
+        return None;
+    }
+    let collected = Duration::from_nanos(COLLECTED_NS.load(Relaxed) - clock.collected_ns);
+    let own = took.saturating_sub(collected);
+    let waited = run_queue_delay().saturating_sub(clock.waited);
+    (own.saturating_sub(waited) >= BLOCKED).then_some(own)
 }
 
 #[cfg(test)]

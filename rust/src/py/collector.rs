@@ -1,5 +1,6 @@
-//! Keeps objects that are in no cycle away from Python's cycle collector.
+//! Keeps objects that are in no cycle away from Python's cycle collector, and times its collections.
 
+use crate::step_clock;
 use pyo3::exceptions::PyTypeError;
 use pyo3::ffi;
 use pyo3::prelude::*;
@@ -7,6 +8,17 @@ use pyo3::sync::critical_section::with_critical_section;
 use pyo3::types::{PyDict, PyTuple, PyType};
 use std::ffi::{c_void, CString};
 use std::ptr::null_mut;
+
+/// For `gc.callbacks`. A function in Python would run signal handlers there, where a `KeyboardInterrupt` gets lost.
+#[pyfunction]
+#[pyo3(signature = (phase, _info, /))]
+pub fn time_collection(phase: &str, _info: &Bound<'_, PyAny>) {
+    if phase == "start" {
+        step_clock::collection_begins();
+    } else {
+        step_clock::collection_ends();
+    }
+}
 
 /// Hides a dict or a tuple from the cycle collector, and ignores other objects. Python may show a dict again when it
 /// changes. A cycle through the container would never be freed.

@@ -30,6 +30,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     let py = module.py();
     term::add_to(module)?;
     module.add_function(wrap_pyfunction!(jenkins::jenkins_mix, module)?)?;
+    module.add_function(wrap_pyfunction!(collector::time_collection, module)?)?;
     module.add_function(wrap_pyfunction!(collector::untrack, module)?)?;
     module.add_function(wrap_pyfunction!(collector::uncollected, module)?)?;
     module.add_function(wrap_pyfunction!(threads::has_gil, module)?)?;

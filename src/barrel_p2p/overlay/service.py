@@ -38,6 +38,7 @@ log = logging.getLogger("barrel_p2p.membership")
 
 EVENT = Atom("barrel_p2p_event")
 DEPARTURES = Atom("barrel_p2p_departures")  # the tag under which a member that leaves broadcasts its name
+STARTING_S = 10.0  # Nodes that start together are up within this time.
 MAX_FOUND = 4096  # contacts whose addresses are remembered; 64 full answers of DNS
 
 
@@ -69,6 +70,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         # An entry stays until the node shows a membership, or its channel closes.
         self._strangers: dict[Atom, None] = {}  # Erlang nodes over TCP: most have no membership
         self._alone = True
+        self._started_at = kernel.now()
         self._ports: dict[Atom, int] = {}  # on which connected peers say that they listen, until the channel closes
         self._joins: dict[asyncio.Future[None], Atom | None] = {}  # None: through any contact
         self._contacted: list[Atom] = []
@@ -225,6 +227,12 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         is_refused = self._contacted and all(map(self._connections.refused_by, self._contacted))
         return f"no contact lets this node in: {self._failures()}" if is_refused else None
 
+    def _level_of_failed_join(self, contact: str) -> int:
+        """A contact that doesn't answer at first may be starting too. A refusal is a fault at once."""
+        may_be_starting = self._context.now() < self._started_at + STARTING_S
+        is_refused = self._connections.refused_by(Atom(contact))
+        return logging.INFO if may_be_starting and not is_refused else logging.WARNING
+
     def _failures(self) -> str:
         return "; ".join(map(self._connections.away, self._contacted)) or "no name in contact_nodes has an address"
 
@@ -343,7 +351,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
                 if self._machine.active:
                     self._settle(None)
                 else:
-                    log.warning("could not join through %s", why, extra={"peer": peer})
+                    log.log(self._level_of_failed_join(peer), "could not join through %s", why, extra={"peer": peer})
                     self._settle(NotConnected(f"could not join through {why}"), Atom(peer))
             case events.Left():
                 self._context.telemetry.count(LEFT)

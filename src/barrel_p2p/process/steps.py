@@ -22,10 +22,12 @@ step, because a coroutine that has not started skips its own ``try``.
 from __future__ import annotations
 
 import asyncio
+import gc
 import logging
 import weakref
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Literal
 
+from barrel_p2p._native import time_collection
 from barrel_p2p.errors import Exit, Refused
 from barrel_p2p.process.crash_context import take_crash_context
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING
@@ -48,6 +50,12 @@ TRIES: Final = 10
 MAX_YIELDS: Final = 100
 #: Seconds for a killed process to reach its next await point. Then it counts as dead.
 HARD_GRACE: Final = 1.0
+
+
+def excuse_collections() -> None:
+    """From now on, no process is blamed for the time of a garbage collection."""
+    if time_collection not in gc.callbacks:
+        gc.callbacks.append(time_collection)
 
 
 class Steps:

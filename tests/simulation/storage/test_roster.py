@@ -381,6 +381,22 @@ async def test_a_hand_over_sends_each_state_once(world):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("pause", [7.5, 9, 60])
+@story
+async def test_a_host_that_is_paused_in_a_write_does_not_blame_its_disk(world, pause):
+    paused, *others = await hosts_of(world, 3, lines())
+    await ask(paused, "before")
+    paused.disk.delay = pause + 1  # Its thread is paused too.
+    writing = asyncio.ensure_future(ask(others[0], "meanwhile", timeout=120))
+    await asyncio.sleep(0.1)
+    paused.disk.delay = 0
+    paused.freeze(pause)
+    await writing
+    await asyncio.sleep(pause + 5)
+    assert not logged(world, "has not answered for")
+
+
+@pytest.mark.slow
 @story
 async def test_a_disk_that_hangs_holds_up_neither_calls_nor_a_stop(world):
     hanging, *others = hosts = await hosts_of(world, 4, lines(idle_timeout=1))

@@ -25,6 +25,7 @@ from barrel_p2p.net.discovery.lookup import Discovery, Found, addresses_of
 from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.options import Address, Way
+from barrel_p2p.term.node_name import LOOPBACK, host_of
 from barrel_p2p.term.types import Atom
 
 #: Pings to a peer on another host, when nothing else is sent. A killed process is noticed by the answer to one.
@@ -153,8 +154,19 @@ class QuicCarrier(Carrier):
         # The host in the name comes first, because a host name may have a new address by now.
         return Found(list(dict.fromkeys([*((host, former[1]) for host, _ in found.addresses), former])))
 
+    def _listens_at(self, address: Address) -> bool:
+        if self._published is None or address[1] != self._published[1]:
+            return False
+        host, own_host = address[0], self._published[0]
+        if own_host in ("0.0.0.0", "::"):
+            return host in (LOOPBACK, host_of(self._name))
+        return host == own_host
+
     async def _connect_to(self, name: Atom, address: Address, way: Way) -> QuicConnection:
         assert self._transport is not None
+        if way.socket is None and self._listens_at(way.address):  # A guess takes this node's port for every node's.
+            host, port = way.address
+            raise NotConnected(f"{name} isn't at {host}:{port}, because this node listens there", "unknown_address")
         fd = None if way.socket is None else way.socket.fileno()
         connection = await self._transport.dial(*way.address, timeout=self._options.setup_timeout_ms / 1000, fd=fd)
         connection.address = address

@@ -37,6 +37,7 @@ log = logging.getLogger("barrel_p2p.storage")
 MAX_BYTES: Final = 64 << 30  # The size limit of a file, so that peers can't fill the disk: a million 64 KiB states.
 MAX_WAITING: Final = 65_536  # The most queued operations. Each other host keeps a few hundred in flight.
 MAX_WAITING_BYTES: Final = 128 << 20  # The size limit of that queue: the full windows of 32 hosts.
+WATCH_S: Final = 1.0  # At most this much of a pause of the host counts against its disk.
 HUNG_S: Final = 8.0  # The timeout of a transaction, below the default lease. Others then go on without this disk.
 MAX_DAMAGED: Final = 10_000  # The most damaged keys that are tracked. Further ones are found again later.
 RECORD: Final = "roster"  # the name of the note
@@ -127,6 +128,7 @@ class StateFile:
         self._is_beyond_repair = False
         self._running: _Queue | None = None
         self._running_since = 0.0
+        self._watch_at = 0.0
         self._timers = Timers(context)
         self._now = context.now
         self._hangs = False
@@ -205,7 +207,8 @@ class StateFile:
     async def _transact(self, record: events.Persist | None, queue: _Queue) -> None:
         self._running = queue
         self._running_since = self._now()
-        self._timers.ensure("hung", HUNG_S, self._watch)
+        if "hung" not in self._timers:
+            self._watch_in(WATCH_S)
         outcome = await self._perform(record, queue.orders)
         if outcome.error is not None:
             outcome = await self._recover(outcome, record, queue.orders)
@@ -220,13 +223,21 @@ class StateFile:
         self._report(record, outcome)
         queue.answer(outcome.replies)
 
+    def _watch_in(self, seconds: float) -> None:
+        self._watch_at = self._now() + seconds
+        self._timers.start("hung", seconds, self._watch)
+
     def _watch(self) -> None:
-        """Give up a transaction that hangs. One timer serves all transactions."""
+        """Give up a transaction that hangs. One timer serves all transactions.
+
+        The time by which the timer is late doesn't count, because the disk's thread may have been paused too.
+        """
         if self._running is None:
             return
+        self._running_since += self._now() - max(self._watch_at, self._running_since)
         left = self._running_since + HUNG_S - self._now() if self.has_others else HUNG_S
         if left > EARLY:
-            self._timers.start("hung", left, self._watch)
+            self._watch_in(min(left, WATCH_S))
             return
         self._hangs = True
         waiting = self._running.callers + self._take_queue().callers
