@@ -11,11 +11,15 @@ from dataclasses import MISSING
 from typing import Any, Literal, Self, cast
 
 from barrel_p2p.support.reason_text import reason_text
-from barrel_p2p.support.shown import shown
+from barrel_p2p.support.shown import encodable, shown
 
 
 class BarrelError(Exception):
     """Base class of all errors raised by barrel_p2p."""
+
+    def __str__(self) -> str:
+        """The text may quote a path, and may go to another node."""
+        return encodable(super().__str__())
 
 
 # --- the caller's fault -----------------------------------------------------------------------------------------

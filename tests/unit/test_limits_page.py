@@ -12,6 +12,7 @@ from barrel_p2p.auth import keys as auth_keys
 from barrel_p2p.cluster.election import candidates
 from barrel_p2p.cluster.reminders import copy as reminders
 from barrel_p2p.cluster.reminders import runs
+from barrel_p2p.disk import text as disk_text
 from barrel_p2p.distribution import key_changes, logger_proxy
 from barrel_p2p.distribution.remote import guests, signals_in, trace_token
 from barrel_p2p.entities import keys as entity_keys
@@ -28,7 +29,7 @@ from barrel_p2p.node import readings
 from barrel_p2p.options import Options
 from barrel_p2p.overlay.plumtree.machine import PlumtreeConfig
 from barrel_p2p.process import bounded
-from barrel_p2p.pubsub import exported
+from barrel_p2p.pubsub import exported, subscribers
 from barrel_p2p.replication import hlc, map_state, ormap
 from barrel_p2p.servers import method_calls, streamed
 from barrel_p2p.storage.contract import MAX_STATE
@@ -94,6 +95,8 @@ LIMITS = {
     "log-lines": [in_bytes(log_limit.PEER_BYTES), in_bytes(log_limit.PLACE_BYTES)],
     "logger-event": [logger_proxy.MAX_TEXT],
     "metric": [telemetry.MAX_SERIES, readings.MAX_PEERS],
+    "topic": [in_bytes(subscribers.MAX_TOPIC)],
+    "text-file": [in_bytes(disk_text.MAX_TEXT_FILE)],
     "trace-context": [trace_token.MAX_HEADERS, trace_token.MAX_HEADER],
 }
 

@@ -11,6 +11,8 @@ from typing import Any
 
 from msgspec import Struct
 
+from barrel_p2p.support.platform.shell import quoted
+
 HERE, THERE, EITHER, BETWEEN = "ours", "theirs", "one of the two sides", "the network, or the address"
 
 
@@ -273,11 +275,19 @@ def advise(reason: str, *, code: int = 0, waiting_for: str = "", over_tcp: bool 
         reason = {0x178: "alpn", 0x02: "full"}.get(code, reason)
     found = TCP_TABLE.get(reason) if over_tcp else None
     found = found or TABLE.get(reason) or TABLE.get(reason.removeprefix("rejected:")) or _OTHER
-    known = {"node": "NODE", "own_name": "OUR_NAME", "own_key": "HEX", "presented": "HEX", "ours": "", "answered": "?"}
+    known = {
+        "node": "NODE",
+        "own_name": "OUR_NAME",
+        "own_key": "HEX",
+        "presented": "HEX",
+        "ours": "",
+        "answered": "NODE",
+    }
     known["carrier"] = "inet_tcp"
     known |= {name: str(value) for name, value in values.items()}
-    whose, what, *commands = (text.format_map(known) for text in (found.whose, found.what, *found.commands))
-    return Advice(found.step, whose, what, tuple(commands))
+    words = {name: value if name == "ours" else quoted(value) for name, value in known.items()}  # It has whole words.
+    commands = tuple(command.format_map(words) for command in found.commands)
+    return Advice(found.step, found.whose.format_map(known), found.what.format_map(known), commands)
 
 
 def with_commands(message: str) -> str:
@@ -286,5 +296,5 @@ def with_commands(message: str) -> str:
 
 
 def _command_for(call: re.Match[str]) -> str:
-    action, node = call.groups("NODE")
+    action, node = map(quoted, call.groups("NODE"))
     return f"`barrel keys pin {node} KEY`" if action == "pin" else f"`barrel keys unpin {node}`"

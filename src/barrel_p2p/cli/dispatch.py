@@ -13,6 +13,7 @@ from barrel_p2p.cli.advice import with_commands
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.exits import FAILED, NOT_CONNECTED, OK, USAGE, Usage
 from barrel_p2p.node.config import nearest
+from barrel_p2p.support.platform.shell import quoted
 from barrel_p2p.support.shown import printable
 
 
@@ -53,9 +54,9 @@ def _hints(error: BarrelError, arguments: argparse.Namespace) -> Iterator[str]:
         match error.reason:
             case (_, Atom() as lost):
                 target = lost
-    command = f"barrel doctor {target}"
+    command = f"barrel doctor {quoted(target)}"
     if own_name is not None:
-        command += f" --as {own_name}"
+        command += f" --as {quoted(own_name)}"
     yield f"run `{command}` with the same node options, such as the cookie, to find out why"
 
 

@@ -17,6 +17,7 @@ from barrel_p2p.distribution.flags import DEFAULT, MANDATORY, Flags, explain
 from barrel_p2p.net.discovery.epmd import Epmd
 from barrel_p2p.net.discovery.lookup import DEFAULT_PORT
 from barrel_p2p.options import DEFAULT_COOKIE
+from barrel_p2p.support.platform.shell import quoted
 from barrel_p2p.term.node_name import have_same_form, host_of
 
 TEXT = """\
@@ -223,7 +224,7 @@ class Examination:
             node=self.target,
             own_name=self.node.name,
             own_key=self.node.keys.public_key.hex(),
-            ours=f" --data-dir {self.visitor.data_dir}" if self.visitor.data_dir is not None else "",
+            ours=f" --data-dir {quoted(self.visitor.data_dir)}" if self.visitor.data_dir is not None else "",
             **details,
         )
 

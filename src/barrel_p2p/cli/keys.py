@@ -7,6 +7,7 @@ import asyncio
 import contextlib
 import re
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 
 from barrel_p2p import Atom, AuthError, ConfigError
@@ -18,7 +19,7 @@ from barrel_p2p.cli.exits import FAILED, OK, Usage
 from barrel_p2p.cli.identity import alive_name, home
 from barrel_p2p.cli.unpin import unpin_on
 from barrel_p2p.disk.directory import DataDir, DirectoryInUse
-from barrel_p2p.disk.text import BOM, decode_text
+from barrel_p2p.disk.text import BOM, read_text
 from barrel_p2p.net import certificate
 from barrel_p2p.node.config import values
 from barrel_p2p.term.node_name import file_name_of, is_node_name, validate_node_name
@@ -198,7 +199,8 @@ def _whose(directory: Path | None) -> str:
 def _read(file: str, trust: TrustStore) -> dict[str, bytes]:
     """The keys of a file by node. They contradict neither each other nor a pin."""
     try:
-        text = decode_text(sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes(), Path(file))
+        with nullcontext(sys.stdin.buffer) if file == "-" else Path(file).open("rb") as opened:
+            text = read_text(opened, Path(file))
     except OSError as error:
         raise Usage(f"barrel keys import: can't read {file}: {error.strerror}") from None
     keys: dict[str, bytes] = {}

@@ -10,10 +10,11 @@ A ``str`` has the hash of the binary that Erlang sees. A date or a set has that 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from functools import lru_cache, reduce
+from collections.abc import Iterable, Mapping
+from functools import lru_cache
 from itertools import groupby
 from struct import pack, unpack
+from types import NoneType
 from typing import Any, Final
 
 from barrel_p2p._native import jenkins_mix
@@ -25,6 +26,9 @@ _M: Final = 0xFFFFFFFF
 _GOLDEN: Final = 0x9E3779B9
 _C: Final = [n * _GOLDEN & _M for n in range(20)]
 _NIL: Final = 3468870702
+_WITHOUT_HASH: Final = (Reference, Port, Export, Fun, NativeRecord)
+_SCALARS: Final = (str, int, bytes, NoneType, float, bytearray, Pid, BitString, *_WITHOUT_HASH)
+_ERLANG_TYPES: Final = (*_SCALARS, tuple, list, ImproperList, Mapping)
 
 
 def phash2(term: Any, limit: int = 1 << 27) -> int:
@@ -36,44 +40,63 @@ def phash2(term: Any, limit: int = 1 << 27) -> int:
     Raises:
         ValueError: The value has no portable hash. It is a reference, a port, a fun, or no term at all.
     """
-    return hash_on(0, term) % limit
+    try:
+        return hash_on(0, term) % limit
+    except RecursionError:
+        raise ValueError("the key is nested too deeply, or contains itself") from None
 
 
 def hash_on(h: int, term: Any) -> int:
-    """Fold a term into the 32-bit state ``h``."""
+    """Fold a term into the 32-bit state ``h``.
+
+    Each level of nesting takes one frame, so that Python's stack holds any term that fits into a message.
+    """
+    while term.__class__ in registered or not isinstance(term, _ERLANG_TYPES):  # such as a date or a set
+        term = outgoing(term, exact=False, for_keys=True)
+    if isinstance(term, tuple):
+        h = hash_tuple_of(h, len(term))
+        for part in term:
+            h = hash_on(h, part)
+        return h
+    if isinstance(term, (list, ImproperList)):
+        for are_bytes, run in groupby(term if isinstance(term, list) else term.elements, _is_byte):
+            if are_bytes:
+                h = _packed(h, run)
+                continue
+            for part in run:
+                h = hash_on(h, part)
+        return _end(h) if isinstance(term, list) else hash_on(h, term.tail)
+    if isinstance(term, _SCALARS):
+        return _scalar(h, term)
+    total = 0
+    for key, value in term.items():
+        total ^= hash_on(hash_on(0, key), value)
+    h = _mix(_C[16] + len(term), _C[16], h)
+    return _mix(_C[19] + total, _C[19], h) if term else h
+
+
+def _scalar(h: int, term: Any) -> int:
     if term is True or term is False:
         return _atom(h, "true" if term else "false")
     if term is None:
         return _atom(h, "undefined")
     if isinstance(term, Atom):
         return _atom(h, term)
-    if term.__class__ in registered:
-        return hash_on(h, outgoing(term, exact=False, for_keys=True))
+    if isinstance(term, str):
+        return _binary(h, term.encode())
     if isinstance(term, int):
         return hash_integer(h, term)
     if isinstance(term, (bytes, bytearray)):
         return _binary(h, bytes(term))
-    if isinstance(term, str):
-        return _binary(h, term.encode())
-    if isinstance(term, tuple):
-        return reduce(hash_on, term, hash_tuple_of(h, len(term)))
-    if isinstance(term, list):
-        return _end(_elements(h, term))
-    if isinstance(term, Mapping):
-        return _map(h, term)
     if isinstance(term, float):
         high, low = unpack(">II", pack(">d", term or 0.0))
         return _mix(_C[12] + high, _C[12] + low, h)
-    if isinstance(term, ImproperList):
-        return hash_on(_elements(h, term.elements), term.tail)
     if isinstance(term, Pid):
         return _mix(_C[5] + term.id, _C[5], h)
     if isinstance(term, BitString):
         h = _block(term.data[:-1], _C[13] + h & _M)
         return _mix(_C[15] + term.bits, _C[15] + (term.data[-1] >> (8 - term.bits)), h)
-    if isinstance(term, (Reference, Port, Export, Fun, NativeRecord)):
-        raise ValueError(f"no portable hash for {type(term).__name__}")
-    return hash_on(h, outgoing(term, exact=False, for_keys=True))  # a date, a set, or another value of Python
+    raise ValueError(f"no portable hash for {type(term).__name__}")
 
 
 def hash_integer(h: int, x: int) -> int:
@@ -137,22 +160,12 @@ def _end(h: int) -> int:
     return _mix(_C[2] + 2, _C[2], h) if h else _NIL
 
 
-def _elements(h: int, items: Any) -> int:
-    """Fold in the elements of a list. Integers up to 255 are packed in groups of four."""
-    for are_bytes, run in groupby(items, lambda item: item.__class__ is int and 0 <= item <= 255):
-        if are_bytes:
-            for word in batched(run, 4):
-                h = _mix(_C[4] + int.from_bytes(word), _C[4], h)
-        else:
-            h = reduce(hash_on, run, h)
+def _is_byte(item: Any) -> bool:
+    return item.__class__ is int and 0 <= item <= 255
+
+
+def _packed(h: int, numbers: Iterable[int]) -> int:
+    """In a list, integers up to 255 are packed in groups of four."""
+    for word in batched(numbers, 4):
+        h = _mix(_C[4] + int.from_bytes(word), _C[4], h)
     return h
-
-
-def _map(h: int, term: Mapping[Any, Any]) -> int:
-    h = _mix(_C[16] + len(term), _C[16], h)
-    if not term:
-        return h
-    total = 0
-    for key, value in term.items():
-        total ^= hash_on(hash_on(0, key), value)
-    return _mix(_C[19] + total, _C[19], h)

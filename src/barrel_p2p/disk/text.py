@@ -8,13 +8,25 @@ import tomllib
 import unicodedata
 from io import BytesIO, TextIOWrapper
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, BinaryIO, Final
 
 from barrel_p2p.disk.files import read_regular, require_private
 from barrel_p2p.errors import ConfigError
 
 BOM: Final = "\ufeff"
 MAX_SECRET_FILE: Final = 4096  # bytes; several times the longest secret in the widest encoding
+MAX_TEXT_FILE: Final = 1 << 20  # bytes; enough for the addresses or the keys of 4,096 nodes with long names
+MAX_KEY_PARTS: Final = 16  # of a name in TOML. The memory of its parser grows with the square of their number.
+_KEY_PART: Final = r"""[ \t]*+(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+"""
+_LONG_KEY: Final = re.compile(rf"(?:\.{_KEY_PART}){{{MAX_KEY_PARTS}}}[.=\]]")
+
+
+def read_text(file: BinaryIO, path: Path) -> str:
+    """Read a whole file, which may be a pipe without an end. Raises OSError or ConfigError."""
+    data = file.read(MAX_TEXT_FILE + 1)
+    if len(data) > MAX_TEXT_FILE:
+        raise ConfigError(f"{path}: has more than {MAX_TEXT_FILE >> 20} MiB, which is the limit. Is it the right file?")
+    return decode_text(data, path)
 
 
 def decode_text(data: bytes, path: Path) -> str:
@@ -72,12 +84,19 @@ def _is_surely_a_path(path: Path) -> bool:
 def read_toml(path: Path) -> dict[str, Any]:
     """Read a TOML file that a person has written. A ConfigError says what to correct."""
     try:
-        text = decode_text(path.read_bytes(), path)
+        with path.open("rb") as file:
+            text = read_text(file, path)
+        if _LONG_KEY.search(text):
+            raise ConfigError(f"{path}: has a name with more than {MAX_KEY_PARTS} parts: put it in quotes")
         return tomllib.loads(text)
     except OSError as error:
         raise ConfigError(f"{path}: can't be read: {error.strerror or error}") from None
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(f"{path}: is no TOML: {error}{_advice(str(error), text)}") from None
+    except RecursionError:
+        raise ConfigError(f"{path}: has brackets that are nested too deeply") from None
+    except ValueError:  # Python's limit for the conversion of integers
+        raise ConfigError(f"{path}: has a number with too many digits") from None
 
 
 def _advice(error: str, text: str) -> str:

@@ -129,7 +129,12 @@ def term_of(row: bytes) -> Any:
 
 
 def _with_texts(term: Any) -> Any:
-    return term.__class__(map(_with_texts, term)) if term.__class__ in (tuple, list) else text_if_valid(term)
+    if term.__class__ not in (tuple, list):
+        return text_if_valid(term)
+    parts = []
+    for part in term:
+        parts.append(_with_texts(part))
+    return term.__class__(parts)
 
 
 def stored_key(context: ServiceContext, key: Key) -> bytes:

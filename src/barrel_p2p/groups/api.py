@@ -14,6 +14,7 @@ from barrel_p2p.process.current import current_process
 from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.process.watch import Watch
+from barrel_p2p.support.shown import shown
 from barrel_p2p.term.size import fits
 from barrel_p2p.term.types import Atom, Pid, Reference
 
@@ -62,9 +63,9 @@ class Groups:
         """
         pid = self._local_pid(pid)
         if not self._runtime.runs(pid):
-            raise NoProc(NOPROC, f"{pid!r} can't join {group!r:.200}: it is not a live process")
+            raise NoProc(NOPROC, f"{pid!r} can't join {shown(group, 200)}: it is not a live process")
         if not fits(group, MAX_NAME):
-            raise ValueError(f"a group is a term of at most {MAX_NAME} bytes, not {group!r:.200}")
+            raise ValueError(f"a group is a term of at most {MAX_NAME} bytes, not {shown(group, 200)}")
         group = self._context.codec.decode(self._context.codec.encode(group))  # a copy, since a list may change later
         self._runtime.warn_if_stopped("nobody sees the members of its groups")
         self._service.join(scope, group, pid)

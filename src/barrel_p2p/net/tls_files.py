@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ipaddress
 import re
-import shlex
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
@@ -20,6 +19,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from barrel_p2p._native import TlsConfig
 from barrel_p2p.disk.files import read_regular, require_private
 from barrel_p2p.errors import ConfigError
+from barrel_p2p.support.platform.shell import quoted
 
 MAX_FILE: Final = 4 << 20  # bytes; the bundle of all public CAs has a twentieth of it
 
@@ -79,7 +79,7 @@ def _read(option: str, path: Path, what: str, parse: Callable[[bytes], Content])
             raise ConfigError(f"{option} must be the path of a file, not its content", option) from None
         raise ConfigError(f"{option}: can't read {path}: {error.strerror}", option) from None
     except TypeError:
-        advice = f"remove it with `openssl pkey -in {shlex.quote(str(path))} -out NEW_FILE`"
+        advice = f"remove it with `openssl pkey -in {quoted(path)} -out NEW_FILE`"
         raise ConfigError(f"{option}: the key in {path} has a password: {advice}", option) from None
     except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion):
         raise ConfigError(f"{option}: {path} contains no {what} in PEM format", option) from None

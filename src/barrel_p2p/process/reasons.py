@@ -10,6 +10,7 @@ from types import TracebackType
 from typing import Any, Final
 
 from barrel_p2p.errors import ExitReason, Refused, RemoteError
+from barrel_p2p.support.shown import encodable
 from barrel_p2p.term.types import Atom
 
 NORMAL: Final = Atom("normal")
@@ -111,7 +112,7 @@ def error_term(error: BaseException) -> tuple[Any, list[Any]]:
     The stack may go to another node. So it has only the user's frames, and it shows no directories of this host. An
     error in ``json.loads`` therefore names the line that called it.
     """
-    return (EXCEPTION, type(error).__name__, _text(error)[:MAX_MESSAGE]), _stack(error)
+    return (EXCEPTION, type(error).__name__, encodable(_text(error)[:MAX_MESSAGE])), _stack(error)
 
 
 def user_traceback(error: BaseException) -> tuple[type[BaseException], BaseException, TracebackType | None]:
@@ -135,7 +136,8 @@ def _stack(error: BaseException) -> list[Any]:
     for code, line in reversed(frames[-MAX_FRAMES:]):
         file = Path(code.co_filename).name[:MAX_ATOM]
         location = [(Atom("file"), list(os.fsencode(file))), (Atom("line"), line or 0)]
-        stack.append((Atom(file.removesuffix(".py")), Atom(code.co_name[:MAX_ATOM]), 0, location))
+        module = encodable(file.removesuffix(".py"))[:MAX_ATOM]
+        stack.append((Atom(module), Atom(code.co_name[:MAX_ATOM]), 0, location))
     return stack
 
 

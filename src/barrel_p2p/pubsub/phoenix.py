@@ -116,6 +116,7 @@ class PhoenixPubSub(Topics):
         while True:
             match await receive():
                 case (Atom() as what, bytes() | str() as topic, message, _) if what == FORWARD:
-                    self._subscribers.deliver(topic_key(topic), message, current_process())
+                    key = topic.encode() if isinstance(topic, str) else topic  # Elixir has no limit.
+                    self._subscribers.deliver(key, message, current_process())
                 case (_, Atom("join"), other, _):
                     self._listen(other)

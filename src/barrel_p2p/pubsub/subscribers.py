@@ -23,10 +23,13 @@ from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.support.blocks import asynccontextmanager
+from barrel_p2p.support.shown import shown
 from barrel_p2p.support.tables import remove_inner
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.pubsub")
+
+MAX_TOPIC = 4096  # bytes, as for a key. Each member keeps the topics of all others.
 
 
 class _Subscriber(Struct):
@@ -181,9 +184,10 @@ class Topics:
 
 
 def topic_key(topic: str | bytes) -> bytes:
-    """The topic as bytes. A ``str`` and its UTF-8 bytes are one topic."""
-    if isinstance(topic, str):
-        return topic.encode()
-    if isinstance(topic, bytes):
-        return topic
-    raise TypeError(f"a topic is a str or bytes, not {topic!r:.200}")
+    """The bytes of a program's topic. A ``str`` and its UTF-8 bytes are one topic."""
+    if not isinstance(topic, (str, bytes)):
+        raise TypeError(f"a topic is a str or bytes, not {shown(topic, 200)}")
+    key = topic.encode() if isinstance(topic, str) else topic
+    if len(key) > MAX_TOPIC:
+        raise ValueError(f"a topic takes at most {MAX_TOPIC} bytes, and this one takes {len(key)}: {shown(topic, 60)}")
+    return key

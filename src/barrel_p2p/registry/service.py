@@ -444,7 +444,11 @@ def copied(term: Any) -> Any:
     if type(term) in _IMMUTABLE:
         return term
     if type(term) is dict:
-        return {key: copied(value) for key, value in term.items()}
+        copy = term.copy()
+        for key, value in term.items():  # With one frame for each level, the deepest term fits Python's stack.
+            if type(value) not in _IMMUTABLE:
+                copy[key] = copied(value)
+        return copy
     try:
         return deepcopy(term)
     except (TypeError, RecursionError):  # such as a memoryview

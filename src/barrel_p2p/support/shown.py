@@ -19,8 +19,26 @@ _TUPLE_REPR: Final[Any] = tuple.__repr__
 _STRUCT_REPR: Final[Any] = Struct.__repr__  # any other is the program's own
 
 
-#: Characters that control a terminal, and those that change the direction of a text. Newline and tab are harmless.
-_CONTROLS: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069]")
+#: Characters that control a terminal, change the direction of a text, or are no UTF-8. Newline and tab are harmless.
+_CONTROLS: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
+
+
+def encodable(text: str) -> str:
+    """``text`` with its surrogates escaped. Python has them for the bytes of a file name that aren't UTF-8."""
+    return text if text.isascii() else text.encode(errors="backslashreplace").decode()
+
+
+def with_encodable_texts(reason: Any, levels: int = MAX_DEPTH) -> Any:
+    """The reason of an exit or a refusal, which must reach the other node whatever its texts quote."""
+    kind = type(reason)
+    if isinstance(reason, str):
+        text = encodable(reason)
+        return reason if text == reason else text
+    if levels and kind in (tuple, list):
+        return kind([with_encodable_texts(part, levels - 1) for part in reason])
+    if levels and kind is dict:
+        return dict(with_encodable_texts(pair, levels) for pair in reason.items())
+    return reason
 
 
 def harmless(text: str) -> str:
@@ -38,7 +56,7 @@ def name_text(name: Any, limit: int) -> str:
     if not isinstance(name, (str, bytes)):
         return shown(name, limit, bare_atoms=True)
     text = name[: 4 * limit].decode("utf-8", "replace") if isinstance(name, bytes) else name
-    return text[:limit]
+    return encodable(text[:limit])
 
 
 def shown(value: Any, limit: int = 500, *, bare_atoms: bool = False) -> str:
@@ -48,7 +66,7 @@ def shown(value: Any, limit: int = 500, *, bare_atoms: bool = False) -> str:
     """
     writer = _Writer(limit, bare_atoms)
     writer.write(value, 0)
-    text = "".join(writer.parts)
+    text = encodable("".join(writer.parts))
     return text if len(text) <= limit else text[: limit - 3] + "..."
 
 

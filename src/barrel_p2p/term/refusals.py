@@ -11,6 +11,7 @@ from types import MemberDescriptorType
 from typing import Any, Final
 
 from barrel_p2p.errors import Refused
+from barrel_p2p.support.shown import with_encodable_texts
 from barrel_p2p.term.plain_classes import name_of
 from barrel_p2p.term.types import STRUCT, Atom
 
@@ -19,7 +20,8 @@ ERROR, REASON, CLASSES, ATTRIBUTES = Atom("error"), Atom("reason"), Atom("classe
 
 
 def refused_out(refusal: Refused, exact: bool) -> Any:
-    return {STRUCT: REFUSED, REASON: refusal.reason} if exact else (ERROR, refusal.reason)
+    reason = with_encodable_texts(refusal.reason)
+    return {STRUCT: REFUSED, REASON: reason} if exact else (ERROR, reason)
 
 
 def with_class(refusal: Refused, is_term: Callable[[Any], bool]) -> Any:
@@ -27,9 +29,9 @@ def with_class(refusal: Refused, is_term: Callable[[Any], bool]) -> Any:
     if type(refusal) is Refused:
         return refusal
     names = [name_of(kind) for kind in type(refusal).__mro__ if issubclass(kind, Refused) and kind is not Refused]
-    own = _attributes_of(refusal)
+    own = with_encodable_texts(_attributes_of(refusal))
     attributes = {name: part for name, part in own.items() if name not in (REASON, "call") and is_term(part)}
-    return {STRUCT: REFUSED, REASON: refusal.reason, CLASSES: names, ATTRIBUTES: attributes}
+    return {STRUCT: REFUSED, REASON: with_encodable_texts(refusal.reason), CLASSES: names, ATTRIBUTES: attributes}
 
 
 def refused_in(struct: dict[Any, Any]) -> Any:

@@ -25,7 +25,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from importlib import resources
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 from barrel_p2p.disk.text import read_toml
 from barrel_p2p.errors import ConfigError
@@ -34,6 +34,8 @@ from barrel_p2p.overlay.plumtree.machine import PlumtreeConfig
 from barrel_p2p.testing.scenario_file import read_table
 
 FaultKind = Literal["crash", "leave", "partition", "slow", "churn", "chaos"]
+MAX_CHANNEL_LOSS: Final = 0.9  # A channel sends each message again until it arrives.
+MAX_CHECKS: Final = 100_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -248,4 +250,12 @@ def from_mapping(table: Mapping[str, Any]) -> Scenario:
     for fault in scenario.faults:
         if fault.share > 1 and fault.kind != "churn":
             raise ConfigError(f"share in fault must be at most 1, not {fault.share}: write 0.5 for half of the nodes")
+    network = scenario.network
+    if network.loss > MAX_CHANNEL_LOSS and (network.mode == "channel" or scenario.services):
+        raise ConfigError(
+            f"loss in network must be at most {MAX_CHANNEL_LOSS}, not {network.loss}, because a channel sends again "
+            "until a message arrives. To lose all messages, write a fault of the kind partition"
+        )
+    if scenario.ready + scenario.duration > MAX_CHECKS * scenario.check_every:
+        raise ConfigError(f"a scenario has at most {MAX_CHECKS:,} checks: raise check_every, or lower duration")
     return scenario

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Mapping
-from math import isfinite
 from types import UnionType
 from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
 
@@ -16,6 +15,9 @@ _ANY_VALUE: Final = {"name", "about", "label", "seed"}
 _SIGNED: Final = {"offset", "drift_ppm"}
 _POSITIVE: Final = {"nodes", "contacts", "check_every"}
 _SHARES: Final = {"refused", "connect_failure", "loss", "duplicate", "reorder"}
+MAX_SECONDS: Final = 7 * 86_400
+#: The limits that keep a run finite. Any other fraction is a number of seconds.
+_LARGEST: Final = {"count": 100_000, "per_minute": 60_000, "share": 100, "drift_ppm": 100_000, "besiegers": 10_000}
 
 
 def read_table(kind: Any, table: Mapping[str, Any], where: str) -> Any:
@@ -63,7 +65,9 @@ def _value(hint: Any, value: Any, name: str, where: str) -> Any:
         require(isinstance(value, str), "a text in quotes")
     else:
         require(type(value) in (int, hint), f"a {'whole ' * (hint is int)}number without quotes")
-        require(isfinite(value) and (value >= 0 or name in _SIGNED), "a finite number from 0 on")
+        require(value >= 0 or (value < 0 and name in _SIGNED), "a finite number from 0 on")
+        largest = _LARGEST.get(name, 1000 * MAX_SECONDS if hint is int or name.endswith("_ms") else MAX_SECONDS)
+        require(abs(value) <= largest, f"a finite number of at most {largest:,}")
         require(value >= 0.001 or name not in _POSITIVE, "above 0")
         require(value <= 1 or name not in _SHARES, "a share from 0 to 1")
     return value

@@ -13,6 +13,7 @@ from typing import Any
 
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.support.platform.machine import peak_memory
+from barrel_p2p.support.platform.shell import quoted
 from barrel_p2p.support.version import __version__
 from barrel_p2p.testing import checkers, graph
 from barrel_p2p.testing.broadcasts import Entry, Outcome
@@ -207,7 +208,7 @@ class _Run:
 
     def _fail(self, problems: list[str], cause: Exception | None = None) -> None:
         plan = self._plan
-        replay = f"barrel sim {self._source} --seed {plan.seed} --nodes {plan.nodes}"
+        replay = f"barrel sim {quoted(self._source)} --seed {quoted(plan.seed)} --nodes {plan.nodes}"
         more = f" (and {len(problems) - 1} more)" if len(problems) > 1 else ""
         at = f"after {self._clock.seconds} s"
         raise SimulationFailed(

@@ -24,7 +24,7 @@ from barrel_p2p.process.middleware import CallInfo, is_of_library, run_within
 from barrel_p2p.process.reasons import NOCONNECTION, error_term, reason_of, ungrouped, user_traceback
 from barrel_p2p.process.steps import classify
 from barrel_p2p.support.reason_text import ReasonText
-from barrel_p2p.support.shown import Shown
+from barrel_p2p.support.shown import Shown, with_encodable_texts
 from barrel_p2p.term.hints import signature_of
 from barrel_p2p.term.types import Atom
 
@@ -143,7 +143,7 @@ def outcome_of(error: BaseException) -> Outcome:
     if isinstance(error, RemoteError):
         return (ERROR, error.reason, error.stack if isinstance(error.stack, list) else [])
     if isinstance(error, ExitReason):
-        return (EXIT, error.exit_term)
+        return (EXIT, with_encodable_texts(error.exit_term))
     return (ERROR, *error_term(error))
 
 

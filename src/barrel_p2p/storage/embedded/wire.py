@@ -15,6 +15,7 @@ from barrel_p2p.storage.contract import MAX_KEY, MAX_RECORD, PARTS
 from barrel_p2p.storage.embedded.roster import messages
 from barrel_p2p.storage.embedded.roster.roster import MAX_VOTERS, Number
 from barrel_p2p.storage.embedded.versions import MAX_ANCESTRY, NO_VERSION, SIZE
+from barrel_p2p.support.shown import encodable
 from barrel_p2p.term.types import Atom
 
 SERVICE: Final = Atom(Feature.ROSTER.value)
@@ -136,7 +137,7 @@ DAMAGED_COPY: Final = Reply(False, failure="its copy is damaged")
 
 
 def failed(text: str) -> Reply:
-    return Reply(False, failure=text[:2000])
+    return Reply(False, failure=encodable(text)[:2000])
 
 
 class Requests(Struct, frozen=True, array_like=True, tag="requests"):

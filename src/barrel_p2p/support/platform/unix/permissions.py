@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 from barrel_p2p.support.platform.exposure import Exposure
+from barrel_p2p.support.platform.shell import quoted
 from barrel_p2p.support.platform.unix import volumes
 
 assert sys.platform != "win32"
@@ -30,7 +31,7 @@ def untrusted_owner(path: Path) -> Exposure | None:
     user = os.geteuid()
     if user == 0 or owner in (user, 0):
         return None
-    return Exposure(_user_name(owner), f"let root run chown {user} {path}")
+    return Exposure(_user_name(owner), f"let root run chown {user} {quoted(path)}")
 
 
 def writable_by_others(directory: Path) -> Exposure | None:
@@ -38,7 +39,7 @@ def writable_by_others(directory: Path) -> Exposure | None:
     mode = stat.S_IMODE(directory.stat().st_mode)
     if not mode & (stat.S_IWGRP | stat.S_IWOTH):
         return None
-    remedy = f"chmod 700 {directory}"
+    remedy = f"chmod 700 {quoted(directory)}"
     if mode & stat.S_ISGID:
         remedy += ". In Kubernetes, choose an fsGroup that no account of the image has"
     return Exposure(f"mode {mode:04o}", remedy)
@@ -53,7 +54,7 @@ def open_to_others(path: Path) -> Exposure | None:
     status = path.stat()
     mode = stat.S_IMODE(status.st_mode)
     forbidden = 0o037 if status.st_uid == 0 != os.geteuid() else 0o077
-    return Exposure(f"mode {mode:04o}", f"chmod 600 {path}") if mode & forbidden else None
+    return Exposure(f"mode {mode:04o}", f"chmod 600 {quoted(path)}") if mode & forbidden else None
 
 
 def others_can_lock(descriptor: int) -> bool:

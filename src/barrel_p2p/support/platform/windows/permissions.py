@@ -18,6 +18,7 @@ import win32api
 import win32security
 
 from barrel_p2p.support.platform.exposure import Exposure
+from barrel_p2p.support.platform.shell import quoted
 from barrel_p2p.support.platform.windows.errors import as_os_error
 
 assert sys.platform == "win32"
@@ -59,7 +60,8 @@ def untrusted_owner(path: Path) -> Exposure | None:
     owner = other_owner(path)
     if owner is None:
         return None
-    return Exposure(owner, f'let an administrator run icacls "{path}" /setowner *{_user()} (the drive needs NTFS)')
+    command = f"icacls {quoted(path)} /setowner *{_user()}"
+    return Exposure(owner, f"let an administrator run {command} (the drive needs NTFS)")
 
 
 def writable_by_others(directory: Path) -> Exposure | None:
@@ -85,7 +87,7 @@ def _exposure(path: Path, access: int, grant: str) -> Exposure | None:
     removed = " ".join(f"*{sid}" for sid in others)
     return Exposure(
         f"ACL entry for {', '.join(map(_name, others))}",
-        f'icacls "{path}" /inheritance:r /grant:r "*{_user()}:{grant}" /remove:g {removed}',
+        f'icacls {quoted(path)} /inheritance:r /grant:r "*{_user()}:{grant}" /remove:g {removed}',
     )
 
 
