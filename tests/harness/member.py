@@ -20,12 +20,14 @@ from typing import Any
 
 from barrel_p2p import (
     Atom,
+    Entity,
     GenServer,
     Node,
     Pid,
     Stream,
     call,
     exit,
+    method,
     process_flag,
     receive,
     register,
@@ -289,6 +291,23 @@ class Lines(GenServer):
 async def host_lines(seed: str, always: list[Any]) -> None:
     await node.join(seed)
     node.entities.register("lines", Lines, always=always)
+
+
+class Tally(Entity):
+    kind = "tally"
+
+    async def init(self, key: Any, state: int | None = None) -> None:
+        self.count = state or 0
+
+    @method(atomic=True)
+    async def add(self) -> int:
+        self.count += 1
+        await self.save(self.count)
+        return self.count
+
+
+async def host_tallies() -> None:
+    node.entities.register(Tally)
 
 
 async def remind_after(key: str, seconds: float) -> None:
