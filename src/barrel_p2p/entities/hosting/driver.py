@@ -23,10 +23,10 @@ from barrel_p2p.entities.hosting.notices import ReminderNotices
 from barrel_p2p.entities.hosting.process import FAILED, EntityLoop, is_for_successor
 from barrel_p2p.entities.hosting.timers import LeftTimers, OwnTimers
 from barrel_p2p.entities.hosts.probes import StoreProbe
-from barrel_p2p.entities.keys import Key
+from barrel_p2p.entities.keys import Key, term_of
 from barrel_p2p.entities.options import KindOptions
 from barrel_p2p.entities.record.lease import StateLease
-from barrel_p2p.entities.record.record import Change
+from barrel_p2p.entities.record.record import Change, Record
 from barrel_p2p.entities.record.schema import declared_key, has_atomic_methods, state_type
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.record.waits import StoreWaits
@@ -112,7 +112,7 @@ class HostDriver(Driver):
         self.holds = Holds(context, router.acks, self.edit)
         self.reminders = OwnReminders(states, self.migration, self.health, self.holds)
         self.atomic = AtomicMethods(context)
-        self.alarms = Alarms(states, machine.views, self.edit, self.holds, self.health.reminder_done)
+        self.alarms = Alarms(states, machine.views, self.edit, self.holds, self.health.reminder_done, self._own_record)
         states.due_changed = self.alarms.written
         states.layout.on_records.append(self.alarms.search)
         if may_remind(make) or has_atomic_methods(make):
@@ -385,6 +385,10 @@ class HostDriver(Driver):
         if entity is None or entity.is_starting or entity.is_over:
             return None
         return entity.timers
+
+    def _own_record(self, row: bytes) -> Record | None:
+        entity = self._entities.get(Key(term_of(row)).id)
+        return None if entity is None or entity.key.row() != row else self.reminders.own_record(entity)
 
     def _want(self, key: Key) -> None:
         self.tell(events.Find(key, self.context.name))

@@ -61,10 +61,17 @@ class Alarms:
 
     Args:
         removed: Called with the key and the name of a failing reminder that its record no longer has.
+        known: Returns the record of a row, if a process of this host has just written it.
     """
 
     def __init__(
-        self, states: StateStore, views: Views, edit: Edit, holds: Holds, removed: Callable[[Key, str], None]
+        self,
+        states: StateStore,
+        views: Views,
+        edit: Edit,
+        holds: Holds,
+        removed: Callable[[Key, str], None],
+        known: Callable[[bytes], Record | None],
     ) -> None:
         self._context = states.context
         self._states = states
@@ -72,6 +79,7 @@ class Alarms:
         self._edit = edit
         self._holds = holds
         self._removed = removed
+        self._known = known
         self._times: dict[bytes, int] = {}  # by row
         self._heap: list[tuple[int, bytes]] = []  # It also has outdated times.
         self._ahead_ms = round(2000 * SEARCH_S)
@@ -232,7 +240,9 @@ class Alarms:
     async def _ring(self, row: bytes) -> None:
         states = self._states
         try:
-            record = records.decode(await states.checked_store().read(states.kind, row))
+            record = self._known(row)
+            if record is None:
+                record = records.decode(await states.checked_store().read(states.kind, row))
             if record.holds:
                 self._holds.due(Key(term_of(row)), record)
             due_ms = record.due_ms()

@@ -38,6 +38,7 @@ from barrel_p2p.term.types import Atom
 
 DONE: Final = Atom("$barrel_p2p_reminded")
 MAX_NAME: Final = 200  # The longest name of a reminder, in characters.
+FRESH_S: Final = 0.5  # A run relies on a claim that the store has confirmed so recently, as by the reminder's write.
 SKEW_MS: Final = 5000  # The tolerated clock skew of the node that wakes an entity.
 
 
@@ -145,6 +146,13 @@ class OwnReminders:
         await entity.change(lambda record: record.without_reminder(name))
         self._health.reminder_done(entity.key, name)
 
+    def own_record(self, entity: EntityProcess) -> Record | None:
+        """The stored record, if the process has set a reminder that it may run at once. Waking it needs no read."""
+        record = entity.lease.latest
+        if record.holds or not (entity.lease.is_stored and entity.lease.is_valid()):
+            return None
+        return record if any(each.runner == self._attempts.runner for each in record.reminders.values()) else None
+
     # --- running ------------------------------------------------------------------------------------------------------
 
     async def handle(self, entity: Reminded, call: Call) -> Any:
@@ -187,7 +195,7 @@ class OwnReminders:
         record = await entity.record()
         reminder = record.reminders.get(name)
         if reminder is None or reminder.due_ms > self._context.calendar.wall_ms():
-            await self._confirm(entity)
+            await self._confirm(entity, max_age_s=0)
             if reminder is None or not reminder.failures:
                 self._health.reminder_done(entity.key, name)
             return None
@@ -199,15 +207,15 @@ class OwnReminders:
         begun = self._attempts.begun(entity.key, name, reminder)
         if begun == reminder:
             begun = reminder
-            await self._confirm(entity)
+            await self._confirm(entity, max_age_s=FRESH_S)
         else:
             await entity.write(_updating(record, {name: begun}))
         return begun if entity.lease.latest.reminders.get(name) is begun else None
 
-    async def _confirm(self, entity: Reminded) -> None:
+    async def _confirm(self, entity: Reminded, *, max_age_s: float) -> None:
         """Make sure that the store has the record as this process knows it."""
         if entity.lease.is_stored:
-            await entity.record(max_age_s=0)
+            await entity.record(max_age_s=max_age_s)
         else:
             await entity.write(lambda record: record)
 
