@@ -234,6 +234,9 @@ bench-paths: optimized erlang $(VENV)/.rivals  ## Slow and lossy paths, beside T
 bench-durable: optimized postgres restate  ## Durable calls beside replicated PostgreSQL and Restate (under three minutes)
 	$(BIN)/python -m benchmarks durable
 
+bench-jobs: optimized bench-rivals  ## Background jobs beside Celery on Redis, and the cost of a reminder (some five minutes)
+	$(BIN)/python -m benchmarks jobs
+
 bench-channels: optimized bench-rivals  ## group_send of Django Channels beside channels_redis (some 90 seconds)
 	$(BIN)/python -m benchmarks group_send
 

@@ -15,6 +15,7 @@ BENCHMARKS: Final = {
     "paths": ("paths", "an upload and calls on slow and lossy paths, over QUIC and TCP"),
     "short-call": ("short_call", "a short call beside uploads on a slow path, next to gRPC"),
     "durable": ("durable.run", "durable calls beside replicated PostgreSQL and Restate"),
+    "jobs": ("jobs.run", "durable background jobs beside Celery on Redis, and the cost of a reminder"),
     "load": ("load.run", "three hosts that get more calls than they can answer"),
     "group_send": ("group_send", "the layer for Django Channels beside channels_redis"),
     "threads": ("threads.run", "a server that computes in threads with and without the GIL, and with offload"),

@@ -22,6 +22,20 @@ DURABLE_SYSTEMS: Final = {
     "postgres": "PostgreSQL with two standbys",
     "restate": "Restate on three nodes",
 }
+JOB_SYSTEMS: Final = {
+    "one_host": "barrel_p2p on one host",
+    "three_hosts": "barrel_p2p on three hosts",
+    "baseline": "the baseline on three hosts",
+    "celery": "Celery, and a Redis that flushes each write",
+    "celery_memory": "Celery, and a Redis without a disk",
+}
+JOB_COSTS: Final = {
+    "job": "a job whose reminder is due at once",
+    "delayed": "a job whose reminder has a delay",
+    "call": "the job's call and save, without a reminder",
+    "function": "a reminder of `node.reminders` that does nothing",
+}
+JOB_TARGET: Final = 3.0  # the rate of three hosts, as a multiple of Celery's with flushes
 LAYERS: Final = {"ours": "barrel_p2p", "redis": "channels_redis", "redis_pubsub": "channels_redis, Pub/Sub layer"}
 BALANCERS: Final = {"pool": "barrel_p2p pool", "pids": "calls by pid", "grpc": "gRPC", "nats": "NATS queue group"}
 POOL_TARGETS: Final = {"pids": 0.7, "grpc": 4.0, "nats": 2.5}  # the pool's rate, as a multiple of theirs
@@ -119,6 +133,7 @@ def text(results: Path = RESULTS) -> str:
         "paths": ("Slow and lossy paths", paths),
         "short_call": ("A short call beside uploads", short_call),
         "durable": ("Durable calls", durable),
+        "jobs": ("Background jobs", jobs),
         "load": ("Overload", overload),
         "group_send": ("Django Channels", group_send),
         "threads": ("Threads without the GIL", threads),
@@ -338,6 +353,31 @@ def durable(document: Document) -> str:
         f"{table}\n\nEach key has 1,000 bytes, and each save waits for two flushed copies. All run on loopback. "
         "PostgreSQL runs one statement without an application server. Restate also journals each call."
     )
+
+
+def jobs(document: Document) -> str:
+    of_jobs = [row for row in document["rows"] if row["work"] == "job"]
+    figures = {"rate": "jobs per second", "cpu_us": "CPU time of all programs for each job, in µs"}
+    costs = [row for row in document["rows"] if row["figure"] == "cpu_us"]
+    compared = {row["system"]: JOB_SYSTEMS[row["system"]] for row in costs if row["work"] != "job"}
+    about = "A job is submitted, and stores its result. Three hosts flush each write on two disks, and Redis has one."
+    if workers := document["workers"]:
+        about += f" Celery was fastest with {workers['celery']}, and without a disk with {workers['celery_memory']}."
+    parts = [
+        _by_system(f"{document['jobs']:,} jobs", of_jobs, "figure", figures, JOB_SYSTEMS),
+        about,
+        _by_system("CPU time of all programs, in µs", costs, "work", JOB_COSTS, compared),
+    ]
+    return "\n\n".join(parts)
+
+
+def job_targets(document: Document) -> str:
+    rates = _medians(document, "rate")
+    verdicts = []
+    if ("job", "celery") in rates:
+        ratio = rates["job", "three_hosts"] / rates["job", "celery"]
+        verdicts.append([JOB_SYSTEMS["celery"], *_verdict(ratio, JOB_TARGET)])
+    return markdown(["three hosts beside", "target ratio", "result"], verdicts)
 
 
 def overload(document: Document) -> str:

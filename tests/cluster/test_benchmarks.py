@@ -75,9 +75,30 @@ def test_durable_calls_have_five_rows_for_each_system(tmp_path: Path) -> None:
 
 
 @pytest.mark.tools
+def test_every_system_finishes_its_jobs(tmp_path: Path) -> None:
+    document = measured("jobs", "--tiny", into=tmp_path / "jobs.json")
+    rows = Counter(row["system"] for row in document["rows"] if row["figure"] == "rate" and row["min"] > 0)
+    rivals = {} if document["left_out"] else {"celery": 1, "celery_memory": 1}
+    assert rows == {"one_host": 1, "three_hosts": 4, **rivals}
+
+
+@pytest.mark.tools
 @pytest.mark.parametrize(
     "name",
-    ["messages", "peers", "tables", "durable", "load", "group_send", "threads", "handover", "join", "overlay", "page"],
+    [
+        "messages",
+        "peers",
+        "tables",
+        "durable",
+        "jobs",
+        "load",
+        "group_send",
+        "threads",
+        "handover",
+        "join",
+        "overlay",
+        "page",
+    ],
 )
 def test_each_benchmark_has_its_own_help(name: str) -> None:
     text = subprocess.check_output([sys.executable, "-m", "benchmarks", name, "--help"], cwd=ROOT, text=True)

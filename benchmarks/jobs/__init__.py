@@ -1,0 +1,1 @@
+"""Durable background jobs beside Celery on Redis."""
