@@ -95,6 +95,7 @@ nav:
           - Develop locally: how-to/develop.md
           - Test your own cluster: how-to/test-a-cluster.md
           - Send your own data: how-to/own-data.md
+          - Run background jobs: how-to/jobs.md
           - Serve a model: how-to/serve-a-model.md
           - Make it fast: how-to/performance.md
           - Replicate a data type of your own: how-to/own-crdt.md

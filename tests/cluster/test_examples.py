@@ -1,14 +1,17 @@
-"""The programs in ``examples/`` for the web, Django, the pool, orders and upstreams, run as their pages say."""
+"""The programs in ``examples/`` for the web, Django, the pool, orders, jobs and upstreams, run as their pages say."""
 
 from __future__ import annotations
 
+import ast
 import json
 import os
+import random
 import re
 import shutil
 import signal
 import subprocess
 import sys
+import threading
 import time
 import urllib.error
 import urllib.request
@@ -162,6 +165,43 @@ def test_orders_stay_exact_when_their_caller_and_a_host_are_killed_together(tmp_
     hosts[1].kill()
     paid, teas, spent = map(int, re.findall(r"\d+", line_with(start("shop.py", "count"), "orders are paid")))
     assert paid > 0 and (teas, spent) == (paid, 10 * paid)
+
+
+def test_the_guide_on_jobs_quotes_its_example_whose_class_is_short() -> None:
+    source = "".join(path.read_text() for path in sorted((ROOT / "examples" / "jobs").glob("*.py")))
+    blocks = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs/how-to/jobs.md").read_text(), re.MULTILINE | re.DOTALL)
+    assert blocks and all(" ".join(block.split()) in " ".join(source.split()) for block in blocks)
+    assert len(source[source.index("class Job") : source.index("class Invoice")].strip().splitlines()) <= 40
+
+
+@pytest.mark.timeout(600)
+def test_no_job_is_lost_or_billed_twice_under_twenty_kills(tmp_path: Path, start: Start) -> None:
+    for program in (ROOT / "examples" / "jobs").glob("*.py"):
+        shutil.copy(program, tmp_path)
+
+    def host(name: str) -> subprocess.Popen[str]:
+        contacts = "one@127.0.0.1,two@127.0.0.1" if hosts else "one@127.0.0.1"
+        options = "--app", "jobs:host", "--contact-nodes", contacts, "--admin-nodes", "*@127.0.0.1"
+        program = start(*BARREL[1:], "start", f"{name}@127.0.0.1", *options)
+        line_with(program, "is up")
+        threading.Thread(target=list, args=(program.stdout,), daemon=True).start()  # A full pipe would block it.
+        return program
+
+    hosts: dict[str, subprocess.Popen[str]] = {}
+    for name in "one", "two", "three":
+        hosts[name] = host(name)
+    submitter = start("submit.py", "1000")
+    line_with(submitter, "pages are converted")
+    for name in random.choices(list(hosts), k=20):
+        hosts[name].kill()
+        hosts[name].wait()
+        hosts[name] = host(name)
+        time.sleep(1.5)
+    summary = line_with(submitter, "jobs are done")
+    done, billed = map(int, re.findall(r"\d+", summary)[:2])
+    failed = ast.literal_eval(summary.partition("failed:")[2].strip())
+    assert billed == 5 * done and done + len(failed) == 1001 and "broken.pdf" in failed
+    assert done >= 950  # Kills alone may use up the attempts of a job.
 
 
 def test_the_upstreams_are_never_empty_and_never_lack_a_healthy_worker(tmp_path: Path, start: Start) -> None:

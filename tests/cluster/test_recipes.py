@@ -30,6 +30,7 @@ from harness.waiting import LIMIT, until
 ELSEWHERE = [
     ("how-to/erlang-cluster.md", ""),  # tests/interop
     ("how-to/fleet.md", "def main"),  # test_tutorials.py
+    ("how-to/jobs.md", ""),  # test_examples.py
     ("how-to/observe.md", "def metrics_of"),  # test_workers.py
     ("how-to/observe.md", "around_calls"),  # test_other_libraries.py
     ("reference/gen_server.md", "class Mailer"),
