@@ -133,6 +133,26 @@ async def test_a_client_that_has_only_connected_does_not_lead_beside_the_leader_
     await world.until(lambda: client.node.election.is_leader("feed"))
 
 
+@pytest.mark.parametrize("what", ["lock", "name"])
+@story
+async def test_clients_that_have_only_connected_to_different_members_exclude_each_other(world, what):
+    members, got = await world.cluster(2), []
+
+    async def take(node):
+        if what == "lock":
+            got.append(await node.global_.set_lock(("printer", self_pid()), retries=0))
+        else:
+            got.append(await node.global_.register_name("billing", self_pid()))
+        await asyncio.Future()
+
+    for number, member in enumerate(members, 1):
+        client = await world.client()
+        await client.run(client.node.connect, member.name)
+        await client.run(spawn, take, client.node)
+        await world.until(lambda number=number: len(got) == number)
+    assert got == [True, False]
+
+
 @story
 async def test_the_quorum_must_be_chosen(world):
     election = (await world.start("member")).node.election

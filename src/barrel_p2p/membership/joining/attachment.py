@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextvars import Context
+from typing import Final
 
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.connections import PeerListener
@@ -21,6 +22,8 @@ from barrel_p2p.support.waiting import raise_next_turn, wait_until
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.membership")
+
+FIRST_LEASES_S: Final = 5.0  # A new neighbour that answers sends the leases of all members well within this time.
 
 
 class Attachment(PeerListener):
@@ -70,7 +73,7 @@ class Attachment(PeerListener):
 
     @property
     def can_ask(self) -> bool:
-        """Whether a request for a lock or a name reaches a cluster. A client needs a connection, but needn't join."""
+        """Whether a request for a lock or a name reaches a cluster. A client needs a connection to a member."""
         return bool(self._connected_members()) if self._kernel.is_client else self.is_attached
 
     @property
@@ -79,7 +82,14 @@ class Attachment(PeerListener):
         return not (self.can_ask or self._is_stopped or self._is_adrift)
 
     async def wait_to_ask(self) -> None:
-        """Wait until ``can_ask``. Raises NotConnected if the node stops, or is a client that looks for no cluster."""
+        """Wait until ``can_ask``. Raises NotConnected if the node stops, or is a client that looks for no cluster.
+
+        A client that has only connected joins first. Otherwise it would ask only the members that it happens to know.
+        """
+        if self._is_adrift and not self._is_stopped:
+            self._join_one_of([node for node in self._connected_members() if self._is_python(node)])
+        if self._joining is not None and not self._joining.done():
+            await asyncio.wait([self._joining])
         await wait_until(lambda: not self.is_seeking, self._changed)
         if self.can_ask:
             return
@@ -98,14 +108,22 @@ class Attachment(PeerListener):
         members = self._connected_members()
         if not members:
             raise self._no_cluster()
-        if self._joining is None or self._joining.done():
+        self._join_one_of(members)
+
+    def _is_python(self, node: Atom) -> bool:
+        return self._kernel.channels[node].is_python
+
+    def _join_one_of(self, members: list[Atom]) -> None:
+        if members and (self._joining is None or self._joining.done()):
             self._joining = start_task(self._join_through(members[0]), self._kernel.runtime.loop, context=Context())
 
     async def _join_through(self, member: Atom) -> None:
         try:
             await self._join(member)
         except NotConnected as error:
-            log.warning("%s can't be elected until it joins a cluster: %s", self._kernel.name, error)
+            log.warning("%s can't join the cluster whose lock, name or election it wants: %s", self._kernel.name, error)
+        else:
+            await wait_until(lambda: self.is_attached or self._is_adrift, self._changed, FIRST_LEASES_S)
 
     def obstacles(self) -> list[str]:
         """For the text of a timeout. A member's readiness has its own reasons."""
