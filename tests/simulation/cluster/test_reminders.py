@@ -243,9 +243,19 @@ async def test_a_client_loses_no_reminder_in_silence(world):
 
     client = await world.client(contact_nodes=[shop.name])
     client.unplug()
-    await remind(client, ["cut off"], 0)
+    with pytest.raises(NotConnected, match="no member answers this client"):
+        await remind(client, ["cut off"], 0)
     await client.stop()
     assert logged(world, "1 reminders of this client may be lost", logging.WARNING)
+
+
+@story
+async def test_a_client_with_a_copy_of_its_own_gets_the_error_of_the_members_disk(world):
+    shop = await world.start("shop")
+    client = await world.client(Fired().listen, contact_nodes=[shop.name])
+    shop.fill_disk(60)
+    with pytest.raises(StoreError, match="the disk of shop"):
+        await remind(client, ["refused"], 100)
 
 
 # --- clients ----------------------------------------------------------------------------------------------------------

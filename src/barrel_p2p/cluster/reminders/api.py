@@ -124,7 +124,8 @@ class Reminders:
 
         Raises:
             ValueError: An argument is wrong or too large, or there are too many reminders.
-            NotConnected: This is a client that isn't in a cluster. There is no reminder then.
+            NotConnected: This is a client that isn't in a cluster, and there is no reminder. Or no member has answered
+                this client, and there may be one.
             StoreError, ConfigError: The disk didn't take it. There is no reminder then, unless the error says that only
                 the flush failed. In that case it is set, but may not survive a power failure.
         """

@@ -10,7 +10,7 @@ from barrel_p2p.cluster.reminders import runs
 from barrel_p2p.cluster.reminders.absence import Absence
 from barrel_p2p.cluster.reminders.copy import Copy
 from barrel_p2p.cluster.reminders.kinds import parked
-from barrel_p2p.cluster.reminders.relay import Relay
+from barrel_p2p.cluster.reminders.relay import ANSWER_S, Relay
 from barrel_p2p.cluster.reminders.runner import Runner
 from barrel_p2p.cluster.reminders.work import Work
 from barrel_p2p.distribution.context import NodeService
@@ -112,16 +112,32 @@ class RemindersService(NodeService):
         codec = self._context.codec
         key, value = codec.decode(codec.encode((key, value)))
         self._check_running()
-        if self._is_client and not self._is_in_cluster() and not self._delivery.subscribers.any():
+        if not self._is_client:
+            return await self._store(key, value)
+        has_cluster = self._is_in_cluster()
+        if not has_cluster and not self._delivery.subscribers.any():
             raise NotConnected(
                 "this client is in no cluster, so no other node would hear of its reminders: "
                 "give it contact_nodes, or await node.join(...). If it has lost its cluster, try again later"
             )
-        if not self.copy.is_replicated:
-            self.copy.prepare(Remove(key) if value is None else Put(key, value))
-            if (result := await self._relay.write(key, value)) is not None:
-                return result
-        return await self._store(key, value)
+        self.copy.prepare(Remove(key) if value is None else Put(key, value))
+        result = await self._relay.write(key, value)
+        if result is None:  # The members run Erlang, or are slow. They get the write from this client's own copy.
+            result = await self._store(key, value)
+            if has_cluster and not await self._reaches_member():
+                raise NotConnected(
+                    "no member answers this client, so the change of the reminder may be lost when it ends: repeat it",
+                    "no_answer",
+                )
+        return result
+
+    async def _reaches_member(self) -> bool:
+        """Whether a member has got all that this client has broadcast so far."""
+        await self._context.sleep(0)  # Broadcasts that wait leave before the messages of a later turn.
+        for peer in self._overlay.linked:
+            if not self._membership.table[peer].is_client and await self._context.ping(peer, ANSWER_S):
+                return True
+        return False
 
     async def _store(self, key: Any, value: Any) -> bool:
         """Write a value, or remove the key for None. Return whether the key seems to be a mistake."""
