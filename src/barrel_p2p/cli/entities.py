@@ -12,12 +12,13 @@ from typing import Any
 
 from barrel_p2p import BarrelError, DecodeError
 from barrel_p2p.cli.arguments import Parser
+from barrel_p2p.cli.backup import Report, place
 from barrel_p2p.cli.client import client, client_parser
 from barrel_p2p.cli.exits import Usage
 from barrel_p2p.cli.python_values import as_python
 from barrel_p2p.cli.terms import as_json, parse, show
 from barrel_p2p.entities.admin import backup, wire
-from barrel_p2p.entities.admin.backup_file import Writer
+from barrel_p2p.entities.admin.cluster.commands import Part, PartObserver
 from barrel_p2p.entities.api import Entities
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.record import HOLD_MS
@@ -53,7 +54,11 @@ TEXTS = {
         "Write a kind's states and reminders to a file on this machine. Entities keep running.",
         " carts.backup",
     ),
-    "restore": ("Store the states of a backup. Keys that have a state keep it, unless --overwrite.", " carts.backup"),
+    "restore": (
+        "Store the states of a backup. A key that has another state keeps it, unless --overwrite. The command then "
+        "names the key, and ends with status 1.",
+        " carts.backup",
+    ),
     "hosts": ("List the hosts of a kind, also the missing ones.", ""),
     "forget-host": (
         "Give up on the missing hosts of a kind, because they are gone for good. The command says what may be lost, "
@@ -96,10 +101,10 @@ async def run(arguments: argparse.Namespace) -> None:
         raise Usage("barrel entities: KIND has 1 to 100 characters")
     if "key" in arguments:
         arguments.key = _key(arguments.key)
-    if getattr(arguments, "file", None) == "-":
-        pipe = sys.stdout if arguments.command == "backup" else sys.stdin
-        if pipe is None or pipe.isatty():
-            raise Usage(f"barrel entities {arguments.command}: - stands for a pipe or a redirection, not a terminal")
+    if "file" in arguments:
+        arguments.file = place(
+            arguments.file, f"barrel entities {arguments.command}", writes=arguments.command == "backup"
+        )
     sys.set_int_max_str_digits(0)  # a state is printed whole
     async with client(arguments) as visitor:
         await _COMMANDS[arguments.command](visitor.node.entities, arguments)
@@ -184,20 +189,25 @@ async def _delete(entities: Entities, arguments: argparse.Namespace) -> None:
 
 
 async def _backup(entities: Entities, arguments: argparse.Namespace) -> None:
-    is_piped = arguments.file == "-"
-    target = open(sys.stdout.fileno(), "wb", closefd=False) if is_piped else Path(arguments.file)  # noqa: ASYNC230, SIM115
-    writer = Writer(target, arguments.kind, overwrite=arguments.overwrite)
-    count = await backup.back_up(entities._admin, arguments.kind, writer, arguments.node)
-    name = "the pipe" if is_piped else arguments.file
-    print(f"{name}: {_states(count)} of {arguments.kind}", file=sys.stderr if is_piped else sys.stdout)
+    kind, file = arguments.kind, arguments.file
+    count = await backup.back_up(entities._admin, kind, file, arguments.node, overwrite=arguments.overwrite)
+    is_piped = not isinstance(file, Path)
+    print(
+        f"{'the pipe' if is_piped else file}: {_states(count)} of {kind}", file=sys.stderr if is_piped else sys.stdout
+    )
 
 
 async def _restore(entities: Entities, arguments: argparse.Namespace) -> None:
-    source = sys.stdin.buffer if arguments.file == "-" else Path(arguments.file)
-    done = await backup.restore(entities._admin, arguments.kind, source, arguments.node, overwrite=arguments.overwrite)
-    print(f"restored {_states(done.written)} of {arguments.kind}")
-    if done.skipped:
-        print(f"skipped {_states(done.skipped)} of the backup: only --overwrite replaces existing states")
+    part, report = Part("kind", arguments.kind), Report("restored", sys.stdout)
+    admin, seen = entities._admin, PartObserver(part, report)
+    try:
+        done = await backup.restore(
+            admin, part.name, arguments.file, arguments.node, overwrite=arguments.overwrite, seen=seen
+        )
+    finally:
+        report.clear()
+    report.finished(part, done.written, done.skipped)
+    report.require_nothing_skipped()
 
 
 async def _hosts(entities: Entities, arguments: argparse.Namespace) -> None:

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any, Literal
 
 from barrel_p2p.entities.admin import backup, wire
-from barrel_p2p.entities.admin.backup_file import Writer
 from barrel_p2p.entities.admin.reports import EntityHost, Forgetting, Restored
 from barrel_p2p.entities.admin.service import StateAdmin
 from barrel_p2p.entities.entity import Entity, kind_of
@@ -284,8 +283,7 @@ class Entities:
         Raises:
             ConfigError: The file can't be written. Other errors are those of ``keys``.
         """
-        writer = Writer(Path(path), str(_text_of(kind)), overwrite=overwrite)
-        return await backup.back_up(self._admin, _text_of(kind), writer, through)
+        return await backup.back_up(self._admin, _text_of(kind), Path(path), through, overwrite=overwrite)
 
     async def restore(
         self, kind: Kind, path: str | PathLike[str], *, overwrite: bool = False, through: str | None = None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -97,6 +97,10 @@ class PagedStore(Store):
     @abstractmethod
     async def read_first(self, kind: str, keys: Sequence[bytes]) -> list[bytes | None]:
         """Do ``read`` for the first of these keys: for at least one, and for as many as take a few megabytes."""
+
+    @abstractmethod
+    def scan(self, kind: str, is_wanted: Callable[[bytes], bool]) -> AsyncIterator[list[tuple[bytes, bytes | None]]]:
+        """Yield the wanted ones of ``keys`` in batches, each with its state, or with None if it needs a ``read``."""
 
 
 @dataclass(frozen=True)

@@ -28,12 +28,27 @@ async def keys(store: Store, kind: str, is_wanted: Callable[[bytes], bool] = boo
 async def items(
     store: Store, kind: str, is_wanted: Callable[[bytes], bool]
 ) -> AsyncGenerator[tuple[bytes, bytes | None], None]:
-    """Yield each wanted key with its state."""
-    async with aclosing(keys(store, kind, is_wanted)) as found:
-        while listed := await _next_keys(found):
-            async for batch in read(store, kind, listed):
+    """Yield each wanted key with its state, in no particular order."""
+    async with aclosing(_scan(store, kind, is_wanted)) as scanned:
+        async for listed in scanned:
+            for item in listed:
+                if item[1] is not None:
+                    yield item
+            async for batch in read(store, kind, [key for key, state in listed if state is None]):
                 for item in batch:
                     yield item
+
+
+async def _scan(
+    store: Store, kind: str, is_wanted: Callable[[bytes], bool]
+) -> AsyncGenerator[list[tuple[bytes, bytes | None]], None]:
+    if isinstance(store, PagedStore):
+        async for batch in store.scan(kind, is_wanted):
+            yield batch
+        return
+    async with aclosing(keys(store, kind, is_wanted)) as found:
+        while listed := await _next_keys(found):
+            yield [(key, None) for key in listed]
 
 
 async def read(

@@ -72,7 +72,7 @@ def test_states_move_to_postgres_and_back(shell: Shell) -> None:
     with Postgres() as postgres:
         start(shell, EVE, "--entity-store", postgres.new_schema())
         assert add(shell, EVE, '"ann"', "9") == "[9]\n"
-        assert "skipped 1 state" in entities(shell, "restore", EVE, "carts")
+        assert 'skipped cart "ann"' in entities(shell, "restore", EVE, "carts", status=1)
         assert entities(shell, "restore", EVE, "carts", "--overwrite") == "restored 2 states of cart\n"
         assert add(shell, EVE, '"ann"', "2") == "[1, 2]\n"
         entities(shell, "backup", EVE, "carts")

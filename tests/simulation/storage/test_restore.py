@@ -5,7 +5,8 @@ import asyncio
 import pytest
 
 from barrel_p2p import Entity, GenServer, StateUnavailable, method
-from barrel_p2p.entities.admin.service import AT_ONCE, StateAdmin
+from barrel_p2p.entities.admin import replacing
+from barrel_p2p.entities.admin.service import AT_ONCE
 from barrel_p2p.storage.contract import unavailable
 from harness.storage.database import Database
 from harness.stories import story
@@ -71,15 +72,15 @@ async def test_reminders_run_once_and_find_all_states(world, tmp_path, make_stor
 async def test_the_reminders_of_a_failed_restore_wait_for_the_next_one(world, tmp_path, monkeypatch, overwrite):
     await back_up_overdue_reminders(world, tmp_path / "backup")
     (host,) = await world.cluster(1, lambda node: node.entities.register(Account))
-    replace = StateAdmin._replace
+    replace = replacing._write
 
-    async def fail_halfway(self, host, request):
-        if request.row[0] >= 128:
+    async def fail_halfway(store, kind, row, change, **options):
+        if row[0] >= 128:
             raise unavailable("the store is away")
-        return await replace(self, host, request)
+        return await replace(store, kind, row, change, **options)
 
     with monkeypatch.context() as patch, pytest.raises(StateUnavailable):
-        patch.setattr(StateAdmin, "_replace", fail_halfway)
+        patch.setattr(replacing, "_write", fail_halfway)
         await host.run(host.node.entities.restore, Account, tmp_path / "backup")
     await host.restart()
     assert set(await balances(host)) == {100, None}

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator
 from typing import Any, Final
 
+from barrel_p2p.cluster.reminders.absence import ALONE_S
 from barrel_p2p.cluster.reminders.kinds import OURS, due_ms, is_parked, kind_of, parked
 from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.errors import Refused
@@ -59,8 +60,8 @@ class ReminderBackup:
         return kept, differing
 
     async def sync(self) -> None:
-        """Reminders from before the start of this node may have fired elsewhere."""
-        await wait_until(lambda: not self._runner.has_old, POLL_S)
+        """Reminders from before the start of this node may have fired elsewhere. A lone node can't find out."""
+        await wait_until(lambda: not self._runner.has_old, POLL_S, ALONE_S)
         await self._copy.sync()
 
 

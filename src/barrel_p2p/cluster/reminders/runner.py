@@ -119,6 +119,7 @@ class Runner(Driver):
         self._attempt_ended = asyncio.Event()
         self._draining = False
         self._is_paused = False
+        self._has_called = False
         registry.watch_internal(self._services_changed)
         placement.watch(self.follow_placement)
         self.follow_placement()
@@ -190,6 +191,11 @@ class Runner(Driver):
         """The machine looks at its due jobs once a second."""
         self._is_paused = self.delivery.is_paused = False
         self._timers.cancel("interrupt")
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether this node has begun a run since it started."""
+        return self._has_called or self.delivery.has_fired
 
     def count_running(self) -> int:
         return len(self._attempts)
@@ -367,6 +373,7 @@ class Runner(Driver):
         process = runtime.fresh_variables().run(runtime.spawn, _call, arguments)
         process.label = call.title
         attempt.process = process
+        self._has_called = True
         self._attempts[job.index] = attempt
         runtime.monitor(runtime.pid, partial(self._ended, attempt), process.pid, runtime.reference())
         if call.slow_s is not None:

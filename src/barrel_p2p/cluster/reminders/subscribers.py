@@ -56,6 +56,7 @@ class Delivery(Work):
         self._is_for_function = is_for_function
         self.subscribers = Subscribers()
         self._draining = self._stopped = False
+        self.has_fired = False
         self.is_paused = False  # The owner of a key may have no pause, and asks again later.
         self._watched: dict[Process, _Mailbox] = {}  # also after ``unsubscribe``, which leaves the messages there
         self._sent: dict[Hashable, tuple[Any, Entry]] = {}  # the latest message of each key
@@ -137,6 +138,7 @@ class Delivery(Work):
             self._sent = self._sent_among(message for mailbox in self._watched.values() for message in mailbox)
         self._sent[entry.index] = (message, entry)
         self.subscribers.tell(message)
+        self.has_fired = True
         self._copy.begun.add(entry)
         self._copy.remove_fired(entry)
         return True

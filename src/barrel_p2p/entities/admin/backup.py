@@ -1,126 +1,224 @@
-"""Copies the states and reminders of a kind between its store and a file, a few at a time."""
+"""Copies the states and reminders of a kind between its store and a file, by pages.
+
+A host of 0.12.0 lacks the requests for pages, and is asked for each key.
+"""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable
-from contextlib import aclosing, closing
-from itertools import islice
-from pathlib import Path
-from typing import Any, BinaryIO, TypeVar
+from collections.abc import AsyncGenerator, Iterable, Iterator
+from contextlib import aclosing
+from functools import partial
+from typing import IO, Final
 
-from barrel_p2p.entities.admin import wire
-from barrel_p2p.entities.admin.backup_file import Entry, Reader, Writer
+from barrel_p2p.entities.admin import files, wire
+from barrel_p2p.entities.admin.backup_file import Reader, Writer, is_backup_of
+from barrel_p2p.entities.admin.files import OpenFile, Place
+from barrel_p2p.entities.admin.records import is_skipped
 from barrel_p2p.entities.admin.reports import Restored
 from barrel_p2p.entities.admin.service import AT_ONCE, StateAdmin
-from barrel_p2p.entities.keys import LAYOUT_ROW
-from barrel_p2p.entities.record.record import Reminder, decode
-from barrel_p2p.errors import ConfigError
-from barrel_p2p.support.blocks import asynccontextmanager
+from barrel_p2p.entities.admin.together import together
+from barrel_p2p.entities.admin.wire import Entry
+from barrel_p2p.entities.keys import describe
+from barrel_p2p.entities.record import pages
+from barrel_p2p.entities.record.record import Record, Reminder, decode, has_pages
+from barrel_p2p.errors import DecodeError, Refused
 from barrel_p2p.support.slices import batched
+from barrel_p2p.term.types import Atom
 
-Result = TypeVar("Result")
+PAGES_AT_ONCE: Final = 4  # The concurrent requests of a restore. One is stored while the next ones travel.
+
+
+class Observer:
+    """Follows a backup or a restore. An error that it raises ends the work."""
+
+    def advanced(self, done: int, total: int | None) -> None:
+        """So many entries of the present part are copied."""
+
+    def skipped(self, key: bytes) -> None:
+        """A restore has left a key out, because it has another state. ``key`` is its row, or its term in a table."""
+
+
+def paged(entries: Iterable[Entry]) -> Iterator[tuple[Entry, ...]]:
+    """Yield as many entries at a time as one request may have."""
+    page: list[Entry] = []
+    size = 0
+    for entry in entries:
+        length = wire.size_of(entry)
+        if page and (len(page) == wire.PAGE_ROWS or size + length > wire.PAGE_BYTES):
+            yield tuple(page)
+            page = []
+            size = 0
+        page.append(entry)
+        size += length
+    if page:
+        yield tuple(page)
+
+
+# --- backing up -------------------------------------------------------------------------------------------------------
 
 
 async def batches(
     admin: StateAdmin, kind: str, through: str | None, *, whole: bool = False
-) -> AsyncGenerator[list[Entry], None]:
+) -> AsyncGenerator[Iterable[Entry], None]:
     """Yield all rows with their states, or their ``whole`` records. Reading takes no key, so processes go on."""
     host = await admin.choose_host(kind, through)
-    async with aclosing(admin.pages(kind, host, whole=True)) as pages:
-        async for page in pages:
+    await admin.ask(kind, host, wire.Hosts())  # This connects, which tells the release of the host.
+    if admin.takes_pages(host):
+        cursor = None
+        while cursor != 0:
+            page = await admin.ask(kind, host, wire.Scan(cursor or 0, whole))
+            cursor = page.cursor
+            yield page.entries
+        return
+    async with aclosing(admin.pages(kind, host, whole=True)) as listed:
+        async for page in listed:
             for rows in batched(page.rows, AT_ONCE):
-                results = await _all(admin.ask(kind, host, wire.Read(row, whole)) for row in rows)
+                results = await together(admin.ask(kind, host, wire.Read(row, whole)) for row in rows)
                 yield [(row, result.state) for row, result in zip(rows, results, strict=True) if result.state]
 
 
-async def back_up(admin: StateAdmin, kind: str, writer: Writer, through: str | None) -> int:
-    """Return the number of states.
+async def back_up(admin: StateAdmin, kind: str, target: Place, through: str | None, *, overwrite: bool) -> int:
+    """Return the number of states."""
+    host = await admin.choose_host(kind, through)
+    what = "this kind. To replace it, pass --overwrite or overwrite=True"
+    async with files.writing(admin.context.disk, target, partial(is_backup_of, kind), what, overwrite=overwrite) as out:
+        return await write_kind(admin, kind, host, out, out.file, Observer())
 
-    Reminders that are in no record are listed before and after the states. A state needs a reminder that fires
-    after it was read, and also one that was set just before.
+
+async def write_kind(admin: StateAdmin, kind: str, host: str, out: OpenFile, file: IO[bytes], seen: Observer) -> int:
+    """Write a kind into ``file``, which is ``out`` or a part of it. Return the number of states.
+
+    Reminders that are in no record are listed before and after the states, because they may move into their records.
     """
-    host, count = await admin.choose_host(kind, through), 0
-    whole = bool((await admin.ask(kind, host, wire.Read(LAYOUT_ROW))).state)
-    states = batches(admin, kind, host, whole=whole)
-    async with _opened(admin, writer, f"write {writer.name}") as run, aclosing(states):
-        reminders = await _reminders(admin, kind, host, whole=whole)
-        async for entries in states:
-            await run(writer.add, entries)
-            count += _count_states(entries)
-        reminders |= await _reminders(admin, kind, host, whole=whole)
-        await run(writer.finish, reminders.values())
+    count = 0
+    writer = await out.run(Writer, file, kind)
+    reminders = await _reminders(admin, kind, host)
+    async with aclosing(batches(admin, kind, host, whole=True)) as found:
+        async for entries in found:
+            count += sum(bool(_record(kind, row, data).state) for row, data in entries if not pages.is_page(row))
+            await out.run(writer.add, entries)
+            seen.advanced(count, None)
+    reminders |= await _reminders(admin, kind, host)
+    await out.run(writer.finish, reminders.values())
     return count
 
 
-def _count_states(entries: list[Entry]) -> int:
-    return sum(bool(decode(data).state) for _, data in entries)
+async def _reminders(admin: StateAdmin, kind: str, host: str) -> dict[tuple[bytes, str], wire.Reminder]:
+    listed = admin.pages(kind, host, of_reminders=True, whole=True)
+    return {(each.row, each.name): each async for page in listed for each in page.reminders}
 
 
-async def _reminders(admin: StateAdmin, kind: str, host: str, *, whole: bool) -> dict[tuple[bytes, str], wire.Reminder]:
-    pages = admin.pages(kind, host, of_reminders=True, whole=whole)
-    return {(each.row, each.name): each async for page in pages for each in page.reminders}
+def _record(kind: str, row: bytes, data: bytes) -> Record:
+    try:
+        return decode(data)
+    except DecodeError as error:
+        raise DecodeError(f"{describe(kind, row)} can't be read: {error}") from None
+
+
+# --- restoring --------------------------------------------------------------------------------------------------------
 
 
 async def restore(
-    admin: StateAdmin, kind: str, source: Path | BinaryIO, through: str | None, *, overwrite: bool
+    admin: StateAdmin, kind: str, source: Place, through: str | None, *, overwrite: bool, seen: Observer | None = None
 ) -> Restored:
-    """Store all records with their reminders held, and then release the reminders.
+    host = await admin.choose_host(kind, through)
+    async with files.reading(admin.context.disk, source) as found:
+        reader = await found.run(Reader, found.file, found.name, kind)
+        work = KindRestore(admin, host, found, reader, overwrite=bool(overwrite))
+        restored = await work.store(seen or Observer())
+        await work.release(Observer())
+    return restored
+
+
+class KindRestore:
+    """Stores all records with their reminders held, and then releases the reminders.
 
     A reminder may call any other key, so none may run earlier. The hold is in the records. So it outlasts a restore
     that fails, and an entity can cancel or replace a held reminder.
     """
-    host, total, skipped = await admin.choose_host(kind, through), 0, 0
-    reader, overwrite = Reader(source, kind), bool(overwrite)
-    held: list[bytes] = []
 
-    async def restore_key(row: bytes, data: bytes) -> bool:
-        """Return whether a state was left out."""
-        record = decode(data)
-        for each in reader.reminders.pop(row, ()):
-            record = record.with_reminder(each.key, each.name, record.reminders.get(each.name, Reminder(each.at_ms)))
-        if record.reminders:
-            record = record.map_reminders(Reminder.held)
-            held.append(row)
-        result = await admin.ask(kind, host, wire.Replace(row, record.encode() or data, overwrite))
-        return bool(record.state) and result.found and not overwrite
+    def __init__(self, admin: StateAdmin, host: Atom, source: OpenFile, reader: Reader, *, overwrite: bool) -> None:
+        self._admin = admin
+        self._host = host
+        self._source = source
+        self._reader = reader
+        self._overwrite = overwrite
+        self.kind = reader.kind
+        self._takes_pages = False
+        self._states = 0  # of the backup
+        self._held = 0  # The number of records with reminders.
 
-    async with _opened(admin, reader, f"read {reader.name}") as run:
-        await admin.ask(kind, host, wire.Hosts())  # A wrong host is an error even if the backup is empty.
-        states = reader.states()
-        while some := await run(list, islice(states, AT_ONCE)):
-            total += _count_states(some)
-            skipped += (await _all(restore_key(row, state) for row, state in some)).count(True)
-        for stateless in batched(list(reader.reminders), AT_ONCE):
-            await _all(restore_key(row, b"") for row in stateless)
-    for rows in batched(held, AT_ONCE):
-        await _all(admin.ask(kind, host, wire.Release(row)) for row in rows)
-    return Restored(total - skipped, skipped)
+    async def store(self, seen: Observer) -> Restored:
+        await self._ask(wire.Hosts())  # A wrong host is an error even if the backup is empty.
+        self._takes_pages = self._admin.takes_pages(self._host)
+        done = skipped = 0
+        async for entries in self._chunks(self._held_entries()):
+            await together(map(self._store_page, paged(entry for entry in entries if pages.is_page(entry[0]))))
+            records = [entry for entry in entries if not pages.is_page(entry[0])]
+            for result in await together(map(self._store_page, paged(records))):
+                skipped += result.count
+                for row in result.rows:
+                    seen.skipped(row)
+            done += len(entries)
+            seen.advanced(done, max(done, self._reader.size))
+        return Restored(self._states - skipped, skipped)
+
+    async def release(self, seen: Observer) -> None:
+        """The file is read again, so that memory needn't hold the keys."""
+        if not self._held:
+            return
+        done = 0
+        held = ((row, b"") for row, record, _ in self._records() if record is not None and record.reminders)
+        async for entries in self._chunks(held):
+            if self._takes_pages:
+                await together(self._ask(wire.ReleaseAll(tuple(row for row, _ in page))) for page in paged(entries))
+            else:
+                await together(self._ask(wire.Release(row)) for row, _ in entries)
+            done += len(entries)
+            seen.advanced(done, self._held)
+
+    async def _chunks(self, entries: Iterator[Entry]) -> AsyncGenerator[list[Entry], None]:
+        """Run an iterator over the file on its worker."""
+        some = batched(paged(entries), PAGES_AT_ONCE)
+        while chunk := await self._source.run(next, some, None):
+            yield [entry for page in chunk for entry in page]
+
+    def _held_entries(self) -> Iterator[Entry]:
+        for row, record, data in self._records():
+            if record is not None:
+                self._states += bool(record.state)
+            if record is not None and record.reminders:
+                self._held += 1
+                yield row, record.map_reminders(Reminder.held).encode()
+            else:
+                yield row, data
+
+    def _records(self) -> Iterator[tuple[bytes, Record | None, bytes]]:
+        """Yield each entry with its record, which has all reminders of its key. A page of replies has no record."""
+        apart = dict(self._reader.reminders)
+        for row, data in self._reader.entries():
+            record = None if pages.is_page(row) else _with(_record(self.kind, row, data), apart.pop(row, ()))
+            yield row, record, data
+        for row, reminders in apart.items():
+            yield row, _with(decode(b""), reminders), b""
+
+    async def _store_page(self, entries: tuple[Entry, ...]) -> wire.Result:
+        if self._takes_pages:
+            return await self._ask(wire.RestoreAll(entries, self._overwrite))
+        if any(pages.is_page(row) or has_pages(data) for row, data in entries):
+            raise Refused(f"{self._host} runs 0.12.0, which can't keep the replies of this backup: upgrade it first")
+        saved = {row: decode(data) for row, data in entries}
+        results = await together(self._ask(wire.Replace(row, data, self._overwrite)) for row, data in entries)
+        kept = [row for (row, _), result in zip(entries, results, strict=True) if result.found and not self._overwrite]
+        found = await together(self._ask(wire.Read(row)) for row in kept)
+        rows = tuple(row for row, old in zip(kept, found, strict=True) if is_skipped(saved[row], old.state))
+        return wire.Result(count=sum(bool(saved[row].state) for row in kept), rows=rows)
+
+    async def _ask(self, request: wire.Request) -> wire.Result:
+        return await self._admin.ask(self.kind, self._host, request)
 
 
-@asynccontextmanager
-async def _opened(admin: StateAdmin, file: Reader | Writer, attempt: str) -> AsyncIterator[Callable[..., Any]]:
-    """Open a file on a worker of its own. Yield the function that runs further steps there."""
-
-    async def run(step: Callable[..., Any], *arguments: Any) -> Any:
-        try:
-            return await worker.run(step, *arguments)
-        except OSError as error:
-            raise ConfigError(f"could not {attempt}: {error.strerror or error}") from None
-
-    with closing(admin.context.disk.worker()) as worker:
-        try:
-            await run(file.open)
-            yield run
-        finally:
-            await run(file.close)
-
-
-async def _all(requests: Iterable[Awaitable[Result]]) -> list[Result]:
-    """Raise the first error only when all requests have ended, so that nothing changes afterwards."""
-    results = []
-    for outcome in await asyncio.gather(*requests, return_exceptions=True):
-        if isinstance(outcome, BaseException):
-            raise outcome
-        results.append(outcome)
-    return results
+def _with(record: Record, reminders: Iterable[wire.Reminder]) -> Record:
+    for each in reminders:
+        record = record.with_reminder(each.key, each.name, record.reminders.get(each.name, Reminder(each.at_ms)))
+    return record

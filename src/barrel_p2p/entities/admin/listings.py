@@ -16,9 +16,10 @@ Item = TypeVar("Item")
 
 
 class Listings(Generic[Item]):
-    """``size`` returns the bytes of an item."""
+    """``size`` returns the bytes of an item. A page is full at ``page_bytes``, by default ``PAGE_BYTES``."""
 
-    def __init__(self, rng: Random, size: Callable[[Item], int]) -> None:
+    def __init__(self, rng: Random, size: Callable[[Item], int], page_bytes: int | None = None) -> None:
+        self._page_bytes = page_bytes
         self._rng = rng
         self._size = size
         # An entry stays until the listing ends, or newer ones need its place.
@@ -37,7 +38,7 @@ class Listings(Generic[Item]):
         async for row in rows:
             page.append(row)
             size += self._size(row)
-            if size >= PAGE_BYTES:
+            if size >= (self._page_bytes or PAGE_BYTES):
                 break
         else:
             return tuple(page), 0

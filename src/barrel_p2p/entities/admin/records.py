@@ -11,19 +11,24 @@ from barrel_p2p.entities.admin import wire
 from barrel_p2p.entities.atomic.replies import restored
 from barrel_p2p.entities.hosting.driver import HostDriver
 from barrel_p2p.entities.keys import LAYOUT_ROW, Key, term_of
+from barrel_p2p.entities.record import pages
 from barrel_p2p.entities.record.former import read_adoptable
-from barrel_p2p.entities.record.record import EMPTY, TOMBSTONE, Change, Record, decode
+from barrel_p2p.entities.record.record import EMPTY, TOMBSTONE, Chain, Change, Record, decode, has_pages
 from barrel_p2p.errors import DecodeError
 from barrel_p2p.storage import listing
 
 
 def rows(host: HostDriver) -> AsyncGenerator[bytes, None]:
     """Yield each row that has a record."""
-    return listing.keys(host.states.checked_store(), host.kind, LAYOUT_ROW.__ne__)
+    return listing.keys(host.states.checked_store(), host.kind, _is_record)
+
+
+def _is_record(row: bytes) -> bool:
+    return row != LAYOUT_ROW and not pages.is_page(row)
 
 
 def _items(host: HostDriver) -> aclosing[AsyncGenerator[tuple[bytes, bytes | None], None]]:
-    return aclosing(listing.items(host.states.checked_store(), host.kind, LAYOUT_ROW.__ne__))
+    return aclosing(listing.items(host.states.checked_store(), host.kind, _is_record))
 
 
 async def rows_with_states(host: HostDriver) -> AsyncGenerator[bytes, None]:
@@ -36,6 +41,24 @@ async def rows_with_states(host: HostDriver) -> AsyncGenerator[bytes, None]:
         async with aclosing(rows(host)) as found:
             async for row in found:
                 yield row
+
+
+async def entries(host: HostDriver, *, whole: bool) -> AsyncGenerator[wire.Entry, None]:
+    """Yield each row with its state, or the ``whole`` entries of a backup."""
+    async with _items(host) as items:
+        async for row, data in items:
+            if not whole:
+                if state := decode(data).state:
+                    yield row, state
+            elif data and has_pages(data):
+                wall_ms = host.context.calendar.wall_ms()
+                async with aclosing(
+                    pages.for_backup(host.states.checked_store(), host.kind, row, data, wall_ms)
+                ) as found:
+                    async for entry in found:
+                        yield entry
+            elif data:
+                yield row, data
 
 
 async def reminders(host: HostDriver, *, also_of_records: bool) -> AsyncGenerator[wire.Reminder, None]:
@@ -82,6 +105,11 @@ def deleting(*, removes_reminders: bool, has_twin: bool = False) -> Change:
     return delete
 
 
+def is_skipped(saved: Record, state: bytes) -> bool:
+    """Whether a key with this state keeps a restore from storing a state or a reminder, unless that overwrites."""
+    return bool(state) and state != saved.state and bool(saved.state or saved.reminders)
+
+
 def restoring(saved: Record, wall_ms: int, *, overwrites: bool) -> Change:
     """A key that has gone on has handled its old reminders. An equal state may be of a restore that has failed."""
 
@@ -93,16 +121,19 @@ def restoring(saved: Record, wall_ms: int, *, overwrites: bool) -> Change:
         replies = dict(saved.replies)
         holds = dict(saved.holds)
         origin = saved.origin
+        kept: tuple[Chain, ...] = ()
         if not saved.state or old.state == saved.state:  # What the key has done since the backup stays in effect.
             replies.update(old.replies)
             holds.update(old.holds)
             origin = max(origin, old.origin)
+            kept = old.chains
         for id_, reply in saved.replies.items():
             if reply.is_held or not replies[id_].value:  # Its outbox runs again, though it may have finished since.
                 replies[id_] = reply
             replies[id_] = restored(replies[id_], wall_ms)
         new = adding(saved, overwrites=overwrites)(old)
-        return Record(saved.state or old.state, new.key, new.reminders, replies, holds, origin)
+        chains = pages.restored_chains(saved, kept, wall_ms)
+        return replace(new, state=saved.state or old.state, replies=replies, holds=holds, origin=origin, chains=chains)
 
     return restore
 

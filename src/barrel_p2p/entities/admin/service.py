@@ -4,35 +4,33 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from msgspec import structs
 
+from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.entities.admin import processes, records, wire
+from barrel_p2p.entities.admin.changes import AT_ONCE as AT_ONCE
+from barrel_p2p.entities.admin.changes import Changes, key_of
+from barrel_p2p.entities.admin.cluster.member import Member
 from barrel_p2p.entities.admin.exchange import Exchange
 from barrel_p2p.entities.admin.forgetting import RosterAdmin
 from barrel_p2p.entities.admin.listings import Listings
-from barrel_p2p.entities.admin.replacing import replace
 from barrel_p2p.entities.admin.reports import EntityHost
-from barrel_p2p.entities.hosting.driver import HostDriver
 from barrel_p2p.entities.hosts.initialization import Initialization
-from barrel_p2p.entities.keys import Key, term_of
-from barrel_p2p.entities.record.former import adopt
-from barrel_p2p.entities.record.record import Change, Record, Reminder, decode
+from barrel_p2p.entities.record.record import decode, has_pages
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.service import EntitiesService
-from barrel_p2p.errors import DecodeError, Refused, StaleEpoch, StateUnavailable
+from barrel_p2p.errors import Refused
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.waiting import raise_next_turn, wait_until
 from barrel_p2p.term.node_name import validate_node_name
 from barrel_p2p.term.types import Atom
 
-AT_ONCE: Final = 32  # The most concurrent requests from this node. They share flushes, and hold up to 32 MiB.
 FIND_S: Final = 5.0  # How long a node that has just joined waits to hear of a host.
 POLL_INTERVAL_S: Final = 0.1
 
@@ -41,8 +39,14 @@ class StateAdmin(NodeService):
     """Every node can ask. A host answers its own program, and the nodes in its ``admin_nodes``."""
 
     def __init__(
-        self, context: ServiceContext, membership: Membership, entities: EntitiesService, initialization: Initialization
+        self,
+        context: ServiceContext,
+        membership: Membership,
+        entities: EntitiesService,
+        initialization: Initialization,
+        member: Member,
     ) -> None:
+        self._member = member
         self._initialization = initialization
         self.context = context
         self._members = membership.table
@@ -50,6 +54,7 @@ class StateAdmin(NodeService):
         self._exchange = Exchange(context, self._check, self._perform)
         self._keys = Listings[bytes](context.rng, len)
         self._reminders = Listings[wire.Reminder](context.rng, lambda reminder: len(wire.encode(reminder)))
+        self._entries = Listings[wire.Entry](context.rng, wire.size_of, wire.PAGE_BYTES)
         self._turns = asyncio.Semaphore(AT_ONCE)
         self._is_stopped = False
 
@@ -58,6 +63,8 @@ class StateAdmin(NodeService):
         await self._exchange.stop()
         await self._keys.close()
         await self._reminders.close()
+        await self._entries.close()
+        await self._member.stop()
 
     # --- asking -------------------------------------------------------------------------------------------------------
 
@@ -80,6 +87,15 @@ class StateAdmin(NodeService):
         host = await self.choose_host(kind, through)
         async with self._turns:
             return await self._ask(kind, host, request)
+
+    async def ask_node(self, node: Atom, request: wire.NodeRequest) -> wire.Result:
+        """This doesn't queue behind requests for states, because it may renew a pause."""
+        return await self._ask("", node, request)
+
+    def takes_pages(self, node: Atom) -> bool:
+        """Whether a node is known to understand a ``PageRequest`` and a ``NodeRequest``. That needs a connection."""
+        channel = self.context.find_channel(node)
+        return node == self.context.name or (channel is not None and channel.understands(Feature.BACKUPS))
 
     async def init(self, through: str | None) -> bool:
         """A client has no lasting disk, so it asks a member."""
@@ -110,8 +126,10 @@ class StateAdmin(NodeService):
 
     def _check(self, channel: Channel, kind: str, request: wire.Request) -> None:
         """A host may pass on what it was allowed to do. No such request lets it do more than a host can anyway."""
-        is_passed_on = isinstance(request, wire.Evict) or (
-            isinstance(request, (wire.Forget, wire.Locate, wire.Release)) and request.is_passed_on
+        if isinstance(request, wire.Survey) and not request.is_needed and self._member.is_bystander():
+            return
+        is_passed_on = isinstance(request, (wire.Evict, wire.EvictAll)) or (
+            isinstance(request, (wire.Forget, wire.Locate, wire.Release, wire.ReleaseAll)) and request.is_passed_on
         )
         if not (channel.is_admin or (is_passed_on and channel.name in self._entities.table.living(kind))):
             raise Refused(
@@ -122,6 +140,8 @@ class StateAdmin(NodeService):
     async def _perform(self, asker: Atom, kind: str, request: wire.Request) -> wire.Result:
         if isinstance(request, wire.Init):
             return wire.Result(found=not await self._initialization.init())
+        if isinstance(request, wire.NodeRequest):
+            return await self._member.perform(asker, request)
         host, hosts = self._entities.hosts.get(kind), partial(self._entities.table.living, kind)
         if host is None:
             advice = (
@@ -130,6 +150,7 @@ class StateAdmin(NodeService):
             own = ", ".join(sorted(self._entities.hosts)) or "none"
             raise Refused(f"{self.context.name} doesn't host {kind!r} (its kinds: {own}). {advice}")
         states = host.states
+        changes = Changes(host, self._entities, partial(self._ask, kind), self.takes_pages)
         match request:
             case wire.List(cursor, False, whole):
                 begin = partial(records.rows if whole else records.rows_with_states, host)
@@ -139,24 +160,37 @@ class StateAdmin(NodeService):
                 listed = partial(records.reminders, host, also_of_records=not whole)
                 reminders, cursor = await self._reminders.page(asker, kind, listed, cursor)
                 return wire.Result(reminders=reminders, cursor=cursor)
+            case wire.Scan(cursor, whole):
+                entries, cursor = await self._entries.page(
+                    asker, kind, partial(records.entries, host, whole=whole), cursor
+                )
+                return wire.Result(entries=entries, cursor=cursor)
             case wire.Read(row, whole):
                 data = await records.read(host, row)
+                if whole and has_pages(data) and not self.takes_pages(asker):
+                    raise Refused(f"a backup by 0.12.0 would lack stored replies of {kind!r}: upgrade {asker}")
                 return wire.Result(state=data if whole else decode(data).state)
             case wire.Replace():
-                return wire.Result(found=await self._replace(host, request))
-            case wire.Release():
-                await self._release(host, request)
+                return wire.Result(found=await changes.replace(request))
+            case wire.RestoreAll():
+                return await changes.restore(request)
+            case wire.Release(row, is_passed_on):
+                await changes.release([row], is_passed_on=is_passed_on)
+                return wire.Result()
+            case wire.ReleaseAll(rows, is_passed_on):
+                await changes.release(rows, is_passed_on=is_passed_on)
                 return wire.Result()
             case wire.Evict(row):
-                host.alarms.look_at(row)
-                return wire.Result(found=await host.evict(_key_of(row)))
+                return wire.Result(found=bool(await changes.evict([row], [row])))
+            case wire.EvictAll(rows, timed):
+                return wire.Result(rows=await changes.evict(rows, timed))
             case wire.Locate(row, restarts, True):
-                runs_here = await host.restart(_key_of(row)) if restarts else host.has_process(_key_of(row))
+                runs_here = await host.restart(key_of(row)) if restarts else host.has_process(key_of(row))
                 return wire.Result(runs_on=str(self.context.name) if runs_here else None)
             case wire.Locate():
                 return wire.Result(runs_on=await self._locate(kind, request))
             case wire.RemindersOf(row):
-                times = await records.times(host, _key_of(row))
+                times = await records.times(host, key_of(row))
                 return wire.Result(due=tuple(sorted(times.items(), key=lambda item: item[1])))
             case wire.Hosts():
                 return wire.Result(hosts=tuple(self.hosts(kind)))
@@ -171,45 +205,8 @@ class StateAdmin(NodeService):
             return (await self._ask(kind, host, structs.replace(request, is_passed_on=True))).runs_on is not None
 
         hosts = {self.context.name, *self._entities.table.living(kind)}
-        found = await processes.find(self._entities.owner(kind, _key_of(request.row).part), hosts, runs_on)
+        found = await processes.find(self._entities.owner(kind, key_of(request.row).part), hosts, runs_on)
         return found and str(found)
-
-    async def _replace(self, host: HostDriver, request: wire.Replace) -> bool:
-        row = request.row
-        key = _key_of(row)
-        overwrites = request.overwrites
-        if request.state:
-            if not _is_bare(request.state):
-                await host.states.layout.require_records()
-            change = records.restoring(decode(request.state), self.context.calendar.wall_ms(), overwrites=overwrites)
-        else:
-            has_twin = await _adopt_before_deletion(host.states, key)
-            change = records.deleting(removes_reminders=request.removes_reminders, has_twin=has_twin)
-        if request.removes_reminders:
-            await host.migration.cancel_all(key)
-        return await self._change(host, row, change, overwrites=overwrites)
-
-    async def _release(self, host: HostDriver, request: wire.Release) -> None:
-        """The owner spares the key's process, which may be working for a reminder that was released earlier."""
-        key, change = _key_of(request.row), partial(Record.map_reminders, change=Reminder.released)
-        owner = self._entities.owner(host.kind, key.part)
-        if owner is not None and not request.is_passed_on and self._is_in_reach(owner):
-            with suppress(Refused):  # The owner may not know yet that this node is a host.
-                await self._ask(host.kind, owner, wire.Release(request.row, is_passed_on=True))
-                return
-        deadline = self.context.now() + FIND_S
-        while host.states.is_ready() and host.machine.may_start(key) and self.context.now() < deadline:
-            with suppress(StateUnavailable, StaleEpoch):  # The process is starting or ending.
-                return await host.edit(key, change)
-            await self.context.sleep(POLL_INTERVAL_S)
-        await self._change(host, request.row, change, overwrites=False)
-
-    def _is_in_reach(self, host: Atom) -> bool:
-        return host == self.context.name or self.context.channel(host) is not None
-
-    async def _change(self, host: HostDriver, row: bytes, change: Change, *, overwrites: bool) -> bool:
-        hosts, ask = partial(self._entities.table.living, host.kind), partial(self._ask, host.kind)
-        return await replace(host.states, row, change, hosts, ask, overwrites=overwrites)
 
     def hosts(self, kind: str) -> list[EntityHost]:
         """The hosts of a kind that this node hosts, as it sees them."""
@@ -223,31 +220,3 @@ class StateAdmin(NodeService):
         if states.embedded is None:
             raise Refused(f"the hosts of {states.kind!r} keep no states on their disks, so none has to be forgotten")
         return RosterAdmin(states.embedded)
-
-
-async def _adopt_before_deletion(states: StateStore, key: Key) -> bool:
-    """Give a key its own record, so that its deletion spares the plain key. Return whether it needs a tombstone."""
-    store = states.checked_store()
-    for row in key.former_rows():
-        if await store.read(states.kind, row):
-            claim, data = await store.take(states.kind, key.row())
-            try:
-                return (await adopt(states, key, claim, data)).has_twin
-            except DecodeError:  # An operator can delete a record that is damaged.
-                await states.layout.require_records()
-                return True
-    return False
-
-
-def _is_bare(data: bytes) -> bool:
-    try:
-        return decode(data).state == data
-    except DecodeError as error:
-        raise Refused(str(error)) from None
-
-
-def _key_of(row: bytes) -> Key:
-    try:
-        return Key(term_of(row))
-    except (DecodeError, ValueError) as error:
-        raise Refused(f"this is not the key of an entity: {error}") from None

@@ -1,4 +1,7 @@
-"""The requests of operators to a host. Each message is one binary of MessagePack, sent to ``SERVICE``."""
+"""The requests of operators to a host. Each message is one binary of MessagePack, sent to ``SERVICE``.
+
+The requests of ``PageRequest`` and ``NodeRequest`` go only to peers with ``Feature.BACKUPS``.
+"""
 
 from __future__ import annotations
 
@@ -17,6 +20,15 @@ SERVICE: Final = Atom(Feature.STATE_ADMIN.value)
 
 Row = Annotated[bytes, Meta(min_length=2, max_length=MAX_KEY)]
 State = Annotated[bytes, Meta(max_length=MAX_RECORD)]  # empty: there is none
+Entry = tuple[bytes, bytes]  # a key and its value
+
+PAGE_ROWS: Final = 256  # The most keys in one request.
+PAGE_BYTES: Final = 256 << 10  # A page is full at this size. With one more record, it is still below ``MIN_ACCEPTED``.
+Rows = Annotated[tuple[Row, ...], Meta(max_length=PAGE_ROWS)]
+
+
+def size_of(entry: Entry) -> int:
+    return len(entry[0]) + len(entry[1])
 
 
 class Reminder(Struct, frozen=True, array_like=True):
@@ -107,7 +119,108 @@ class Init(Struct, frozen=True, tag="init"):
     """To any node, and for no kind. The result says whether it knew of an earlier one."""
 
 
-Request = List | Read | Replace | Release | Evict | Locate | RemindersOf | Hosts | Forget | Init
+class Scan(Struct, frozen=True, tag="scan"):
+    """Asks for the next keys with their states, or for the ``whole`` entries of a backup. The cursor 0 begins."""
+
+    cursor: int
+    whole: bool
+
+
+class RestoreAll(Struct, frozen=True, tag="restore all"):
+    """Store entries of a backup. The result counts the keys that keep their states, and has those that differ."""
+
+    entries: Annotated[
+        tuple[tuple[Row, Annotated[bytes, Meta(min_length=1, max_length=MAX_RECORD)]], ...], Meta(max_length=PAGE_ROWS)
+    ]
+    overwrites: bool
+
+
+class ReleaseAll(Struct, frozen=True, tag="release all"):
+    rows: Rows
+    is_passed_on: bool = False
+
+
+class EvictAll(Struct, frozen=True, tag="evict all"):
+    """The result has the keys that may have begun to save. Only the records of the keys in ``timed`` may be due."""
+
+    rows: Rows
+    timed: Rows
+
+
+class Survey(Struct, frozen=True, tag="survey"):
+    """Asks what a node has. Unless it ``is_needed``, a node that has nothing answers any peer."""
+
+    is_needed: bool
+
+
+class Pause(Struct, frozen=True, tag="pause"):
+    """Let all reminders of a node wait, or renew that pause.
+
+    The result counts those that still run. It says ``found`` if one may have begun outside of the pause: in a kind that
+    was registered since the last request, or at any time before the first one.
+    """
+
+    token: int
+    is_restore: bool
+    renews: bool
+
+
+class Resume(Struct, frozen=True, tag="resume"):
+    token: int
+
+
+class ReadTable(Struct, frozen=True, tag="read table"):
+    """Asks for the next entries of a persistent map. Without a name, the table is that of ``node.reminders``."""
+
+    name: str | None
+    cursor: int
+
+
+class WriteTable(Struct, frozen=True, tag="write table"):
+    """The result is as for ``RestoreAll``, but has the keys that differ in ``keys``."""
+
+    name: str | None
+    entries: Annotated[tuple[Entry, ...], Meta(max_length=PAGE_ROWS)]
+    overwrites: bool
+
+
+class SyncTable(Struct, frozen=True, tag="sync table"):
+    """Answer when the node's copy has caught up with the other copies, and is on its disk.
+
+    ``sources``: it also merges the copies of these nodes, whose latest writes may still be on their way.
+    """
+
+    name: str | None
+    sources: tuple[Annotated[str, Meta(max_length=255)], ...] = ()
+
+
+PageRequest = Scan | RestoreAll | ReleaseAll | EvictAll
+NodeRequest = Survey | Pause | Resume | ReadTable | WriteTable | SyncTable  # to any node, and for no kind
+KindRequest = List | Read | Replace | Release | Evict | Locate | RemindersOf | Hosts | Forget | PageRequest
+Request = KindRequest | NodeRequest | Init
+
+
+class Inventory(Struct, frozen=True):
+    """What a node has, and what it knows of its cluster.
+
+    Attributes:
+        members: The living Python members.
+        runners: The nodes that host a kind, or have a function or a subscriber for ``node.reminders``.
+        kinds: Those that the node hosts.
+        unused_kinds: Those of them that wait for ``init``, and so have never saved.
+        saved_kinds: Those that have saved states in the embedded store, on whichever hosts.
+        maps: The persistent maps that are open on the node.
+        closed_maps: Those that only have a file there.
+    """
+
+    is_ready: bool
+    members: tuple[str, ...]
+    runners: tuple[str, ...]
+    kinds: tuple[str, ...]
+    unused_kinds: tuple[str, ...]
+    saved_kinds: tuple[str, ...]
+    maps: tuple[str, ...]
+    closed_maps: tuple[str, ...]
 
 
 class Result(Struct, frozen=True, omit_defaults=True, tag="result"):
@@ -122,6 +235,11 @@ class Result(Struct, frozen=True, omit_defaults=True, tag="result"):
     runs_on: str | None = None
     hosts: tuple[EntityHost, ...] = ()
     forgetting: Forgetting | None = None
+    entries: tuple[Entry, ...] = ()
+    keys: tuple[bytes, ...] = ()
+    count: int = 0
+    names: tuple[str, ...] = ()  # for ``Pause``: the runners that the node has seen since the pause began
+    inventory: Inventory | None = None
 
 
 class Failure(Struct, frozen=True, tag="failure"):

@@ -133,6 +133,7 @@ class Health:
         self._watch = StuckWatch(context.runtime, STUCK_S, self._running, self._warn_stuck)
         self._is_stopping = False
         self._is_stopped = False
+        self.has_run_reminders = False
         self._busiest: list[tuple[Key, float]] = []
         self._busiest_at = context.now()
         self._saves = self._telemetry.buckets(instruments.SAVE_DURATION, kind, "ok")
@@ -328,6 +329,7 @@ class Health:
 
     def reminder_late(self, key: Key, name: str, seconds: float) -> None:
         """A reminder begins ``seconds`` after its time. Call this for each reminder, however small the delay is."""
+        self.has_run_reminders = True
         self._telemetry.record(instruments.REMINDER_DELAY, max(0.0, seconds), self.kind)
         if seconds >= LATE_S and not self._problems.has("reminder fails", key, REMINDER, name=name):
             line = Line(logging.WARNING, "runs handle_reminder(%s) %.0f s late", (text_of(name), seconds), name)

@@ -326,6 +326,29 @@ class Registers(PagedStore):
         return bool(groups) and all(group in round.groups for group in groups) and are_majorities(holders, groups)
 
     async def keys(self, kind: str) -> AsyncIterator[bytes]:
+        async for keys, _ in self._pages():
+            for key in keys:
+                yield key
+
+    async def scan(
+        self, kind: str, is_wanted: Callable[[bytes], bool]
+    ) -> AsyncIterator[list[tuple[bytes, bytes | None]]]:
+        """If all replicas that have answered list the same version, a majority has it. Then our own copy suffices."""
+        async for keys, pages in self._pages():
+            first, *others = ({(row.key, row.version) for row in page if not row.is_damaged} for page in pages)
+            agreed = first.intersection(*others)
+            wanted = list(filter(is_wanted, keys))
+            most = PAGE
+            while wanted:
+                asked = wanted[: min(most, PAGE)]
+                reply = await self._driver.file.perform(Copy(asked))
+                rows = reply.rows or [Row(key) for key in asked]  # Our disk has failed.
+                yield [(row.key, row.data if (row.key, row.version) in agreed else None) for row in rows]
+                wanted = wanted[len(rows) :]
+                most = 2 * len(rows)
+
+    async def _pages(self) -> AsyncIterator[tuple[list[bytes], list[tuple[Row, ...]]]]:
+        """Yield the next keys that have a state, with the page that each replica has listed."""
         self._require_all_states()
         after = b""
         while True:
@@ -333,11 +356,9 @@ class Registers(PagedStore):
             pages = [reply.rows for reply in round.grants.values()]
             full_pages = [page for page in pages if len(page) == PAGE]
             last = min((page[-1].key for page in full_pages), default=None)
-            rows = sorted(chain.from_iterable(pages), key=lambda row: (row.key, row.version))
-            newest = {row.key: row for row in rows}
-            for key, row in newest.items():
-                if (row.size or row.is_damaged) and (last is None or key <= last):
-                    yield key
+            rows = sorted(chain.from_iterable(pages), key=attrgetter("key", "version"))
+            newest = {row.key: row for row in rows if last is None or row.key <= last}
+            yield [key for key, row in newest.items() if row.size or row.is_damaged], pages
             if last is None or last <= after:
                 return
             after = last

@@ -1,0 +1,245 @@
+"""The steps of ``barrel backup`` and ``barrel restore``.
+
+Entities go on saving during a backup, so its keys are of different moments. They still agree, because only a reminder
+carries an outbox from one key to another, and no reminder runs. The step of an outbox that has failed or was
+interrupted is in the backup together with its held reply, so it takes effect once after a restore.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Collection, Iterable
+from contextlib import suppress
+from typing import IO, Literal
+from zipfile import ZipFile
+
+from msgspec import Struct
+
+from barrel_p2p.entities.admin import files, wire
+from barrel_p2p.entities.admin.backup import KindRestore, Observer, paged, write_kind
+from barrel_p2p.entities.admin.backup_file import Writer
+from barrel_p2p.entities.admin.cluster import archive
+from barrel_p2p.entities.admin.cluster.archive import Archive
+from barrel_p2p.entities.admin.cluster.pausing import Pause
+from barrel_p2p.entities.admin.cluster.survey import Cluster, survey
+from barrel_p2p.entities.admin.files import OpenFile, Place
+from barrel_p2p.entities.admin.service import AT_ONCE, StateAdmin
+from barrel_p2p.entities.admin.together import together
+from barrel_p2p.entities.keys import LAYOUT_ROW
+from barrel_p2p.errors import ConfigError, Refused
+from barrel_p2p.maps.service import stored_name
+from barrel_p2p.support.blocks import asynccontextmanager
+from barrel_p2p.support.slices import batched
+from barrel_p2p.term.types import Atom
+
+
+class Part(Struct, frozen=True):
+    """A part of a backup. The reminders have no name."""
+
+    what: Literal["kind", "map", "reminders"]
+    name: str = ""
+
+    @property
+    def table(self) -> str | None:
+        return None if self.what == "reminders" else self.name
+
+
+REMINDERS = Part("reminders")
+
+
+class Progress:
+    """Follows a command."""
+
+    def waiting(self, running: int) -> None:
+        """So many reminders have yet to finish."""
+
+    def advanced(self, part: Part, done: int, total: int | None) -> None:
+        pass
+
+    def releasing(self, part: Part, done: int, total: int | None) -> None:
+        """The reminders of so many restored keys no longer wait for the restore."""
+
+    def skipped(self, part: Part, key: bytes) -> None:
+        """See ``Observer.skipped``."""
+
+    def finished(self, part: Part, copied: int, kept: int) -> None:
+        """``kept`` counts the keys that a restore has found with a state."""
+
+
+class PartObserver(Observer):
+    """Reports one part. The work ends as soon as its ``pause`` has broken."""
+
+    def __init__(self, part: Part, progress: Progress, pause: Pause | None = None) -> None:
+        self._part = part
+        self._progress = progress
+        self._pause = pause
+
+    def advanced(self, done: int, total: int | None) -> None:
+        if self._pause is not None:
+            self._pause.check()
+        self._progress.advanced(self._part, done, total)
+
+    def skipped(self, key: bytes) -> None:
+        self._progress.skipped(self._part, key)
+
+
+class _Releasing(PartObserver):
+    def advanced(self, done: int, total: int | None) -> None:
+        """All data is stored, so a reminder that runs early does no harm."""
+        self._progress.releasing(self._part, done, total)
+
+
+# --- backing up -------------------------------------------------------------------------------------------------------
+
+
+async def back_up(
+    admin: StateAdmin, node: Atom, target: Place, progress: Progress, *, overwrite: bool, without: Collection[str] = ()
+) -> None:
+    """``without`` names kinds and maps that are left out."""
+    what = "a cluster. To replace it, pass --overwrite"
+    async with files.writing(admin.context.disk, target, archive.is_archive, what, overwrite=overwrite) as out:
+        cluster = await survey(admin, node)
+        _require_readable(cluster, without)
+        kinds = {kind: hosts for kind, hosts in cluster.kinds.items() if kind not in without}
+        maps = {name: holders for name, holders in cluster.maps.items() if name not in without}
+        unused = cluster.all(lambda inventory: inventory.unused_kinds)
+        pause = Pause(admin, cluster, is_restore=False)
+        async with _creating(out, kinds, maps) as parts, pause.held(progress.waiting):
+            for kind, hosts in kinds.items():
+                part, count = Part("kind", kind), 0
+                async with _member(out, parts, archive.kind_member(kind)) as member:
+                    if unused.get(kind) == hosts:  # Its store would not answer.
+                        await out.run(_write_empty, member, kind)
+                    else:
+                        count = await write_kind(
+                            admin, kind, hosts[0], out, member, PartObserver(part, progress, pause)
+                        )
+                progress.finished(part, count, 0)
+            tables = {Part("map", name): holders[0] for name, holders in maps.items()} | {REMINDERS: node}
+            for part, holder in tables.items():
+                # The last reminders may have written to it on any node.
+                await admin.ask_node(holder, wire.SyncTable(part.table, tuple(map(str, cluster.runners))))
+                async with _member(out, parts, archive.table_member(part.table)) as member:
+                    count = await _read_table(admin, holder, part, out, member, PartObserver(part, progress, pause))
+                progress.finished(part, count, 0)
+            await pause.confirm()
+
+
+def _require_readable(cluster: Cluster, without: Collection[str]) -> None:
+    for kind in cluster.all(lambda inventory: inventory.saved_kinds):
+        if kind not in cluster.kinds and kind not in without:
+            raise Refused(
+                f"the kind {kind!r} has saved states, but no living node hosts it. Start its hosts. If your program no "
+                f"longer has that kind, pass --without {kind}"
+            )
+    settled = {stored_name(name) for name in (*cluster.maps, *without)}.union(without)
+    for name, nodes in cluster.all(lambda inventory: inventory.closed_maps).items():
+        if name not in settled:
+            raise Refused(
+                f"{nodes[0]} has a file of the map {name!r}, but no member has that map open with persist=True. Open "
+                f"it. If your program no longer has that map, call node.maps.delete, or pass --without {name}"
+            )
+
+
+@asynccontextmanager
+async def _creating(out: OpenFile, kinds: Iterable[str], maps: Iterable[str]) -> AsyncIterator[ZipFile]:
+    """An archive that has failed lists no members. So a restore refuses it, even if it has gone into a pipe."""
+    parts = await out.run(archive.create, out.file, kinds, maps)
+    out.opened.callback(_abandon, parts)
+    yield parts
+    await out.run(parts.close)
+
+
+def _abandon(parts: ZipFile) -> None:
+    parts.filelist.clear()
+    with suppress(OSError, ValueError):  # The first failure is the one to report.
+        parts.close()
+
+
+@asynccontextmanager
+async def _member(out: OpenFile, parts: ZipFile, name: str) -> AsyncIterator[IO[bytes]]:
+    member = await out.run(archive.add_member, parts, name)
+    try:
+        yield member
+    except BaseException:
+        with suppress(ConfigError):  # The first failure is the one to report.
+            await out.run(member.close)
+        raise
+    await out.run(member.close)
+
+
+def _write_empty(member: IO[bytes], kind: str) -> None:
+    Writer(member, kind).finish(())
+
+
+async def _read_table(
+    admin: StateAdmin, holder: Atom, part: Part, out: OpenFile, member: IO[bytes], seen: Observer
+) -> int:
+    count, cursor = 0, None
+    while cursor != 0:
+        page = await admin.ask_node(holder, wire.ReadTable(part.table, cursor or 0))
+        await out.run(archive.add_entries, member, page.entries)
+        cursor = page.cursor
+        count += len(page.entries)
+        seen.advanced(count, None)
+    return count
+
+
+# --- restoring --------------------------------------------------------------------------------------------------------
+
+
+async def restore(
+    admin: StateAdmin, node: Atom, source: Place, progress: Progress, *, overwrite: bool, without: Collection[str] = ()
+) -> None:
+    """Whatever can start work comes last. So if a restore breaks off, no reminder of the backup meets missing data."""
+    async with files.reading(admin.context.disk, source) as found:
+        parts = await found.run(Archive, found.file, found.name)
+        readers = [await found.run(parts.kind, kind) for kind in parts.manifest.kinds if kind not in without]
+        maps = [Part("map", name) for name in parts.manifest.maps if name not in without]
+        sizes = {part: await found.run(parts.count, part.table) for part in (*maps, REMINDERS)}
+
+        cluster = await survey(admin, node)
+        hosts, holders = cluster.kinds, cluster.maps
+        _require_present(cluster, [reader.kind for reader in readers], [part.name for part in maps])
+        for reader in readers:
+            if reader.size or reader.reminders:  # This fails if the store can't be used.
+                await admin.ask(reader.kind, hosts[reader.kind][0], wire.Read(LAYOUT_ROW))
+        kinds = [KindRestore(admin, hosts[each.kind][0], found, each, overwrite=overwrite) for each in readers]
+        pause = Pause(admin, cluster, is_restore=True)
+
+        async def write_table(part: Part, nodes: list[Atom]) -> None:
+            seen, done, kept = PartObserver(part, progress, pause), 0, 0
+            await admin.ask_node(nodes[0], wire.SyncTable(part.table))  # Else it could miss the value of a key.
+            pages = paged(parts.entries(part.table))
+            while page := await found.run(next, pages, None):
+                result = await admin.ask_node(nodes[0], wire.WriteTable(part.table, page, overwrite))
+                for key in result.keys:
+                    seen.skipped(key)
+                done += len(page)
+                kept += result.count
+                seen.advanced(done, sizes[part])
+            for some in batched(nodes, AT_ONCE):
+                await together(admin.ask_node(each, wire.SyncTable(part.table, (str(nodes[0]),))) for each in some)
+            progress.finished(part, done - kept, kept)
+
+        async with pause.held(progress.waiting):
+            for part in maps:
+                await write_table(part, holders[part.name])
+            for kind in kinds:
+                part = Part("kind", kind.kind)
+                restored = await kind.store(PartObserver(part, progress, pause))
+                progress.finished(part, restored.written, restored.skipped)
+            await pause.confirm()
+            await write_table(REMINDERS, [node])
+            for kind in kinds:
+                await kind.release(_Releasing(Part("kind", kind.kind), progress))
+
+
+def _require_present(cluster: Cluster, kinds: list[str], maps: list[str]) -> None:
+    hosts, holders = cluster.kinds, cluster.maps
+    missing = [f"no node hosts the kind {kind!r}" for kind in kinds if kind not in hosts]
+    missing += [f"no member has the map {name!r} open with persist=True" for name in maps if name not in holders]
+    if missing:
+        raise Refused(
+            f"nothing was restored, because {', and '.join(missing)}. Start the whole program first, or pass "
+            "--without NAME for what it no longer has"
+        )

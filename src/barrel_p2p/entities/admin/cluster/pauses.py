@@ -1,0 +1,128 @@
+"""Lets all reminders of this node wait while a backup or a restore runs.
+
+A pause is a lease, which its command renews. So it ends by itself if the command dies. The command relies on a pause
+only if this run of the node has had it without a gap. It also learns of each node that has become able to run
+reminders meanwhile, because such a node needs a pause too.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from msgspec import Struct
+
+from barrel_p2p.cluster.reminders.service import RemindersService
+from barrel_p2p.distribution.channel import Channel
+from barrel_p2p.distribution.connect.arbiter_events import DownReason
+from barrel_p2p.distribution.connect.connections import PeerListener
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.entities.admin import wire
+from barrel_p2p.entities.hosting.driver import HostDriver
+from barrel_p2p.errors import Refused
+from barrel_p2p.registry.service import RegistryService
+from barrel_p2p.registry.state import ServiceChange
+from barrel_p2p.support.clock import Timers
+from barrel_p2p.term.types import Atom
+
+log = logging.getLogger("barrel_p2p.reminders")
+
+LEASE_S: Final = 20.0  # Twice the default lease of a node, so a busy node or command keeps its pause.
+
+
+class _Pause(Struct):
+    """``runners`` are all that this node has seen since the pause began. ``kinds`` have been paused."""
+
+    token: int
+    is_restore: bool
+    runners: set[str]
+    kinds: set[str] = set()
+
+    @property
+    def work(self) -> str:
+        return "restore" if self.is_restore else "backup"
+
+
+class Pauses(PeerListener):
+    """Several backups can run at a time, but a restore runs alone.
+
+    Args:
+        runners: Returns the nodes that may run reminders now.
+    """
+
+    def __init__(
+        self,
+        context: ServiceContext,
+        registry: RegistryService,
+        hosts: Mapping[str, HostDriver],
+        reminders: RemindersService,
+        runners: Callable[[], set[str]],
+    ) -> None:
+        self._context = context
+        self._hosts = hosts
+        self._reminders = reminders
+        self._runners = runners
+        self._pauses: dict[Atom, _Pause] = {}  # by command, until its lease ends
+        self._timers = Timers(context)
+        context.listen(self)
+        registry.watch_internal(self._services_changed)
+
+    def stop(self) -> None:
+        self._timers.close()
+        self._pauses.clear()
+
+    def pause(self, asker: Atom, request: wire.Pause) -> wire.Result:
+        pause = self._pauses.get(asker)
+        if pause is None or pause.token != request.token:
+            pause = self._begin(asker, request)
+        self._timers.start(asker, LEASE_S, self._give_up, asker)
+        runner = self._reminders.runner
+        hosts = self._hosts.values()
+        new_hosts = [host for host in hosts if host.kind not in pause.kinds]
+        has_begun = runner.has_begun and not request.renews
+        runner.pause()
+        for host in new_hosts:
+            has_begun |= host.health.has_run_reminders or bool(host.reminders.running())
+            host.pause_reminders()
+            pause.kinds.add(host.kind)
+        running = runner.count_running() + sum(len(host.reminders.running()) for host in hosts)
+        return wire.Result(count=running, found=has_begun, names=tuple(sorted(pause.runners)))
+
+    def _begin(self, asker: Atom, request: wire.Pause) -> _Pause:
+        """A name has one run at a time, so a new pause replaces that of an earlier command of the same name."""
+        if request.renews:
+            raise Refused(f"{self._context.name} has restarted, or has lost contact with this command")
+        for other, pause in self._pauses.items():
+            if other != asker and (pause.is_restore or request.is_restore):
+                raise Refused(f"{other} runs a {pause.work} in this cluster: try again when it has ended")
+        pause = self._pauses[asker] = _Pause(request.token, request.is_restore, self._runners())
+        if request.is_restore:
+            self._reminders.copy.begun.clear()  # A restored reminder is no late retry of its first write.
+        log.info("the reminders of %s wait for a %s of %s", self._context.name, pause.work, asker)
+        return pause
+
+    def resume(self, asker: Atom, token: int) -> None:
+        if asker in self._pauses and self._pauses[asker].token == token:
+            self._end(asker)
+
+    def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
+        if lost and channel.name in self._pauses:
+            self._give_up(channel.name)
+
+    def _give_up(self, asker: Atom) -> None:
+        text = "the reminders of %s no longer wait for the %s of %s, because that command has died or is out of reach"
+        log.warning(text, self._context.name, self._pauses[asker].work, asker)
+        self._end(asker)
+
+    def _end(self, asker: Atom) -> None:
+        del self._pauses[asker]
+        self._timers.cancel(asker)
+        if not self._pauses:
+            self._reminders.runner.resume()
+            for host in self._hosts.values():
+                host.resume_reminders()
+
+    def _services_changed(self, changes: Sequence[ServiceChange]) -> None:
+        for pause in self._pauses.values():
+            pause.runners |= self._runners()

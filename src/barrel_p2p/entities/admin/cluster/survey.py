@@ -1,0 +1,99 @@
+"""Finds out what a cluster has, and on which nodes. Unknown is not empty, so each living member has to answer."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from msgspec import Struct
+
+from barrel_p2p.entities.admin import wire
+from barrel_p2p.entities.admin.service import AT_ONCE, StateAdmin
+from barrel_p2p.entities.admin.together import together
+from barrel_p2p.errors import NodeDown, Refused
+from barrel_p2p.support.slices import batched
+from barrel_p2p.term.types import Atom
+
+ANSWER_S: Final = 10.0  # The timeout of one node's answer.
+PATIENCE_S: Final = 30.0  # By then a node that has died has lost its lease, and a new one has joined.
+RETRY_S: Final = 1.0
+
+
+class _Unsettled(Exception):
+    """The cluster is changing, so a later survey may succeed."""
+
+
+class Cluster(Struct, frozen=True):
+    """The answers of all nodes. The node that the operator has named comes first."""
+
+    inventories: dict[Atom, wire.Inventory]
+
+    def all(self, field: Callable[[wire.Inventory], Iterable[str]]) -> dict[str, list[Atom]]:
+        """Each name in a field of the inventories, with the nodes that have it there."""
+        nodes: dict[str, list[Atom]] = {}
+        for node, inventory in self.inventories.items():
+            for name in field(inventory):
+                nodes.setdefault(name, []).append(node)
+        return dict(sorted(nodes.items()))
+
+    @property
+    def kinds(self) -> dict[str, list[Atom]]:
+        return self.all(lambda inventory: inventory.kinds)
+
+    @property
+    def maps(self) -> dict[str, list[Atom]]:
+        return self.all(lambda inventory: inventory.maps)
+
+    @property
+    def runners(self) -> list[Atom]:
+        return [Atom(name) for name in self.all(lambda inventory: inventory.runners)]
+
+
+async def survey(admin: StateAdmin, first: Atom) -> Cluster:
+    context = admin.context
+    deadline = context.now() + PATIENCE_S
+    while True:
+        try:
+            return await _survey_once(admin, first)
+        except _Unsettled as error:
+            if context.now() >= deadline:
+                raise Refused(str(error)) from None
+        await context.sleep(RETRY_S)
+
+
+async def _survey_once(admin: StateAdmin, first: Atom) -> Cluster:
+    inventories = {first: await _ask(admin, first, is_needed=True)}
+    if first not in inventories[first].members:
+        raise Refused(f"{first} is a client: name a member of the cluster")
+    if not inventories[first].is_ready:
+        raise _Unsettled(f"{first} has not joined its cluster, so it can't know all saved data. Check its log")
+    while True:
+        named = {Atom(node) for each in inventories.values() for node in (*each.members, *each.runners)}
+        unasked = sorted(named - inventories.keys())
+        if not unasked:
+            return Cluster(inventories)
+        for nodes in batched(unasked, AT_ONCE):
+            answers = await together(_ask(admin, node, is_needed=False) for node in nodes)
+            inventories.update(zip(nodes, answers, strict=True))
+
+
+async def _ask(admin: StateAdmin, node: Atom, *, is_needed: bool) -> wire.Inventory:
+    context = admin.context
+    silent = f"{node} belongs to the cluster, but doesn't answer this command. Check that node, and the network"
+    if node != context.name and not await context.ping(node, ANSWER_S):
+        raise _Unsettled(context.refusal(node) or silent)
+    channel = context.find_channel(node)
+    if channel is not None and not channel.is_python:
+        raise Refused(f"{node} is an Erlang node: name a member that runs Python")
+    if channel is not None and not admin.takes_pages(node):
+        raise Refused(
+            f"{node} runs 0.12.0, which can't let its reminders wait. Upgrade it first, or use "
+            "`barrel entities backup` and `barrel entities restore` for each kind"
+        )
+    try:
+        async with context.timeout(ANSWER_S):
+            inventory = (await admin.ask_node(node, wire.Survey(is_needed))).inventory
+    except (TimeoutError, NodeDown):
+        raise _Unsettled(silent) from None
+    assert inventory is not None
+    return inventory

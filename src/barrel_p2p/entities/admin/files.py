@@ -1,0 +1,157 @@
+"""Where a backup goes to and comes from: a path or a pipe. All work on a file blocks, so it runs on a worker."""
+
+from __future__ import annotations
+
+import gzip
+import shutil
+import tempfile
+import zlib
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import IO, Any, Final, TypeVar, cast
+
+from barrel_p2p.disk.disk import Disk
+from barrel_p2p.disk.files import create_beside, sync_directory
+from barrel_p2p.disk.worker import Worker
+from barrel_p2p.errors import ConfigError
+from barrel_p2p.support.blocks import asynccontextmanager, contextmanager
+from barrel_p2p.support.platform import filesystem
+
+GZIP_MAGIC: Final = b"\x1f\x8b"
+HEAD_BYTES: Final = 512  # They tell what a file is a backup of.
+
+Place = Path | IO[bytes]
+Result = TypeVar("Result")
+
+
+class OpenFile:
+    """A file with its worker.
+
+    Attributes:
+        opened: What is entered here ends on the worker, before the file does.
+    """
+
+    file: IO[bytes]
+
+    def __init__(self, worker: Worker, place: Place, verb: str) -> None:
+        self._worker = worker
+        self._verb = verb
+        self.name = str(place) if isinstance(place, Path) else "the pipe"
+        self.opened = ExitStack()
+
+    async def run(self, step: Callable[..., Result], *arguments: Any) -> Result:
+        """Raises ConfigError in place of OSError."""
+        try:
+            return await self._worker.run(step, *arguments)
+        except OSError as error:
+            raise ConfigError(f"could not {self._verb} {self.name}: {error.strerror or error}") from None
+
+
+@asynccontextmanager
+async def writing(
+    disk: Disk, target: Place, is_earlier: Callable[[bytes], bool], what: str, *, overwrite: bool
+) -> AsyncIterator[OpenFile]:
+    """A path gets its new content only if the block succeeds. Only this user can read it.
+
+    Args:
+        is_earlier: Gets the head of an existing file. Any file but an earlier backup is replaced only by ``overwrite``.
+        what: What such a file is a backup of, for the error.
+    """
+    with closing(disk.worker()) as worker:
+        out = OpenFile(worker, target, "write")
+        try:
+            if isinstance(target, Path):
+                await out.run(_require_regular, target)  # the rename would replace a device
+                if not overwrite and await out.run(_is_foreign, target, is_earlier):
+                    raise ConfigError(f"{target} is no backup of {what}")
+                out.file, temporary = await out.run(out.opened.enter_context, _beside(target))
+                yield out
+                await out.run(_put_in_place, out.file, temporary, target)
+            else:
+                out.file = target
+                out.opened.callback(_close, target)
+                yield out
+                await out.run(target.flush)
+        finally:
+            await out.run(out.opened.close)
+
+
+@contextmanager
+def _beside(target: Path) -> Iterator[tuple[IO[bytes], Path]]:
+    file, temporary = create_beside(target)
+    try:
+        yield file, temporary
+    finally:
+        _close(file)
+        temporary.unlink(missing_ok=True)
+
+
+def _close(file: IO[bytes]) -> None:
+    with suppress(OSError):  # the disk is full, which has been reported
+        file.close()
+
+
+def _put_in_place(file: IO[bytes], temporary: Path, target: Path) -> None:
+    file.flush()
+    filesystem.flush(file.fileno())
+    file.close()
+    filesystem.replace(temporary, target)
+    sync_directory(target.parent)
+
+
+def _is_foreign(path: Path, is_earlier: Callable[[bytes], bool]) -> bool:
+    try:
+        with path.open("rb") as file:
+            head = _unpacked(file).read(HEAD_BYTES)
+    except FileNotFoundError:
+        return False
+    except (OSError, EOFError, zlib.error):
+        return True
+    return bool(head) and not is_earlier(head)
+
+
+@asynccontextmanager
+async def reading(disk: Disk, source: Place) -> AsyncIterator[OpenFile]:
+    """The file can seek, and isn't compressed. It stays open, so a new backup of its name doesn't take its place."""
+    with closing(disk.worker()) as worker:
+        found = OpenFile(worker, source, "read")
+        try:
+            found.file = await found.run(_open, source, found.name, found.opened)
+            yield found
+        finally:
+            await found.run(found.opened.close)
+
+
+def _open(source: Place, name: str, opened: ExitStack) -> IO[bytes]:
+    def copy_of(stream: IO[bytes]) -> IO[bytes]:
+        copy = opened.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+        shutil.copyfileobj(stream, copy)
+        return copy
+
+    if isinstance(source, Path):
+        _require_regular(source)
+        file: IO[bytes] = opened.enter_context(source.open("rb"))
+    else:
+        file = copy_of(source)
+    unpacked = _unpacked(file)
+    try:
+        return file if unpacked is file else copy_of(unpacked)
+    except (gzip.BadGzipFile, EOFError, zlib.error) as error:
+        raise damaged(name, f"gzip can't unpack it ({error})") from None
+
+
+def damaged(name: str, how: str) -> ConfigError:
+    return ConfigError(f"the backup in {name} is damaged: {how}. Use another copy")
+
+
+def _unpacked(file: IO[bytes]) -> IO[bytes]:
+    file.seek(0)
+    is_packed = file.read(len(GZIP_MAGIC)) == GZIP_MAGIC
+    file.seek(0)
+    return cast("IO[bytes]", gzip.GzipFile(fileobj=file, mode="rb")) if is_packed else file
+
+
+def _require_regular(path: Path) -> None:
+    if path.exists() and not path.is_file():
+        raise ConfigError(f"a backup is a regular file, and {path} is something else")

@@ -1,0 +1,133 @@
+"""``barrel backup`` and ``barrel restore`` against real nodes."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import shutil
+import signal
+import subprocess
+from argparse import Namespace
+
+import pytest
+
+from barrel_p2p.cli import backup
+from barrel_p2p.entities.admin.cluster.commands import Part
+from harness.cli.shell import BARREL, Shell
+from harness.paths import ROOT
+from harness.samples import seeds
+
+pytestmark = pytest.mark.slow
+
+OPS = ("--as", "ops@127.0.0.1")
+OPENING = {"tea": 1_000_000, "ann": 100, "ben": 10_000_000}
+APP = f"""
+import asyncio, itertools
+from collections import Counter
+from barrel_p2p import spawn
+from orders import Balance, Order
+
+numbers = itertools.count()
+
+async def buy(customer):
+    while True:
+        await Order.ref(str(next(numbers)), timeout=50).place(customer, "tea", 10)
+        await asyncio.sleep(0.03)
+
+async def serve(node):
+    settings = node.maps.open("settings", persist=True)
+    node.entities.register(Balance)
+    node.entities.register(Order)
+
+    async def open_shop(*customers):
+        settings["currency"] = "EUR"
+        await node.reminders.remind_after("inventory", 7200)
+        for key, amount in {OPENING}.items():
+            await Balance.ref(key, timeout=50).add(amount)
+        for customer in customers:
+            spawn(buy, customer)
+
+    async def count():
+        while (orders := Counter([state async for _, state in node.entities.states(Order)]))["accepted"]:
+            await asyncio.sleep(0.2)
+        left = {{key: state async for key, state in node.entities.states(Balance)}}
+        return {{"paid": orders["paid"], **left, **settings}}
+
+    node.export(open_shop, module="shop")
+    node.export(count, module="shop")
+    await asyncio.sleep(3600)
+"""
+
+
+def start_cluster(shell: Shell, prefix: str, size: int) -> str:
+    shutil.copy(ROOT / "examples" / "orders" / "orders.py", shell.directory)
+    (shell.directory / "audited.py").write_text(APP)
+    names = [f"{prefix}-{number}@127.0.0.1" for number in range(size)]
+    for name in names:
+        shell.start(name, "--app", "audited:serve", "--admin-nodes", OPS[1], "--contact-nodes", names[0])
+    return names[0]
+
+
+def ask(shell: Shell, node: str, function: str, *arguments: str):
+    return json.loads(shell.run("call", node, "shop", function, *arguments, "--timeout", "55", "--json"))
+
+
+def test_orders_that_are_backed_up_under_load_have_all_their_money(shell: Shell) -> None:
+    shop = start_cluster(shell, "shop", 3)
+    ask(shell, shop, "open_shop", '"ann"', '"ben"', '"ben"')
+    paid = 0
+    for round_ in seeds(1, for_release=20):
+        assert "the backup is complete" in shell.run("backup", shop, "shop.backup", *OPS)
+        copy = start_cluster(shell, f"copy{round_}", 3)
+        assert "the restore is complete" in shell.run("restore", copy, "shop.backup", *OPS)
+        found = ask(shell, copy, "count")
+        assert found["paid"] > paid and found["currency"] == "EUR"
+        paid = found["paid"]
+        assert found["tea"] == OPENING["tea"] - paid
+        assert found["ann"] + found["ben"] == OPENING["ann"] + OPENING["ben"] - 10 * paid
+        for _ in range(3):
+            shell.stop(signal.SIGKILL)
+
+
+def test_what_an_operator_sees(shell: Shell) -> None:
+    def piped(command: str, data: bytes = b"") -> subprocess.CompletedProcess[bytes]:
+        options = {"cwd": shell.directory, "env": shell.environ, "timeout": 60}
+        return subprocess.run([*BARREL, command, shop, "-", *OPS], input=data, capture_output=True, **options)
+
+    shop = start_cluster(shell, "shop", 1)
+    ask(shell, shop, "open_shop")
+    assert "admin_nodes" in shell.run("backup", shop, "shop.backup", status=1)
+    assert "is no backup of a cluster" in shell.run("backup", shop, "orders.py", *OPS, status=2)
+    made = piped("backup")
+    assert made.stderr.decode().splitlines()[-5:] == [
+        "read 3 states of balance",
+        "read 0 states of order",
+        "read 1 entry of the map settings",
+        "read 1 reminder",
+        "the backup is complete",
+    ]
+    same = piped("restore", gzip.compress(made.stdout))
+    assert same.returncode == 0 and b"restored 0 states of balance; 3 were there already" in same.stdout
+
+    shell.run("entities", "backup", shop, "balance", "balances", *OPS)
+    ask(shell, shop, "open_shop")
+    shell.run("maps", "put", shop, "settings", '"currency"', '"USD"')
+    (shell.directory / "shop.backup").write_bytes(made.stdout)
+    text = shell.run("restore", shop, "shop.backup", *OPS, status=1)
+    assert 'skipped balance "tea": it has another state' in text and "skipped 5 keys" in text
+    assert 'skipped the map settings, key "currency"' in text and 'skipped the reminder "inventory"' in text
+    assert 'skipped balance "ann"' in shell.run("entities", "restore", shop, "balance", "balances", *OPS, status=1)
+    shell.run("restore", shop, "shop.backup", "--overwrite", *OPS)
+    assert ask(shell, shop, "count") == {"paid": 0, **OPENING, "currency": "EUR"}
+    shell.run("entities", "restore", shop, "balance", "balances", *OPS)
+
+
+def test_a_long_command_shows_its_progress(monkeypatch, capsys) -> None:
+    clock = Namespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(backup, "time", clock)
+    report = backup.Report("restored", None)
+    for done in range(1, 13):
+        clock.now += 1
+        report.advanced(Part("kind", "cart"), done, 12)
+    lines = ["restored 5 of 12 states of cart so far", "restored 10 of 12 states of cart so far"]
+    assert capsys.readouterr().err.splitlines() == lines

@@ -1,0 +1,594 @@
+"""One file has all saved data of a cluster, and its keys agree although the callers went on."""
+
+import asyncio
+import gzip
+import io
+import runpy
+import zipfile
+from collections import Counter
+from itertools import count
+from string import ascii_letters
+
+import pytest
+
+from barrel_p2p import (
+    Atom,
+    BarrelError,
+    ConfigError,
+    Entity,
+    Refused,
+    StateUnavailable,
+    attempt,
+    method,
+    receive,
+    spawn,
+)
+from barrel_p2p.cluster.reminders.runner import FINISH_S
+from barrel_p2p.entities.admin import wire
+from barrel_p2p.entities.admin.changes import Changes
+from barrel_p2p.entities.admin.cluster import commands
+from barrel_p2p.entities.admin.cluster.pauses import LEASE_S
+from barrel_p2p.entities.admin.cluster.pausing import Pause
+from barrel_p2p.entities.admin.cluster.survey import survey
+from barrel_p2p.storage.contract import unavailable
+from barrel_p2p.term.node_name import FINGERPRINT_DIGITS
+from barrel_p2p.testing.world import World
+from harness.paths import ROOT
+from harness.samples import seeds
+from harness.storage.database import Database
+from harness.stories import story
+
+pytestmark = pytest.mark.slow
+
+ADMINS = tuple(f"client-{str(number) * FINGERPRINT_DIGITS}@10.9.9.{number}" for number in range(1, 4))
+DRAIN_S = 8
+
+
+class Seen(commands.Progress):
+    def __init__(self):
+        self.parts = {}
+        self.skips = []
+
+    def skipped(self, part, key):
+        self.skips.append(part.name or part.what)
+
+    def finished(self, part, copied, kept):
+        self.parts[part.name or part.what] = (copied, kept)
+
+
+class Operator:
+    def __init__(self, host, target, file):
+        self.host, self.target, self.file = host, target, file
+
+    def back_up(self, **options):
+        return self._run(commands.back_up, **options)
+
+    def restore(self, **options):
+        return self._run(commands.restore, **options)
+
+    def _run(self, command, *, overwrite=False, **options):
+        async def run():
+            seen = Seen()
+            await command(self.host.node.entities._admin, self.target, self.file, seen, overwrite=overwrite, **options)
+            return seen
+
+        return self.host.run(run)
+
+
+async def operator(world, host, file):
+    name = next(name for name in ADMINS if name not in world.hosts)
+    ops = await world.start(name, contact_nodes=(host.name,))
+    await world.until(lambda: ops.node.ready)
+    return Operator(ops, Atom(host.name), file)
+
+
+async def begin_anew(world, hosts, app, **options):
+    """Replace a cluster by one with empty disks."""
+    for host in world.hosts.values():
+        if host.running:
+            host.power_off()
+    for host in hosts:
+        host.disk.wipe()
+    return await world.cluster(len(hosts), app, admin_nodes=ADMINS, **options)
+
+
+def states(host, kind):
+    async def collect():
+        return {key: state async for key, state in host.node.entities.states(kind)}
+
+    return host.run(collect)
+
+
+class Shop:
+    """A program with two kinds that call each other, a persistent map, and both sorts of ``node.reminders``."""
+
+    def __init__(self, **options):
+        self.options = options
+        self.events = events = []
+        self.work_s = 0
+        shop = self
+
+        class Job(Entity):
+            kind = "job"
+
+            async def init(self, key, state=None):
+                pass
+
+            @method(atomic=True)
+            async def submit(self, seconds):
+                await self.save("accepted")
+                await self.remind_after("enqueue", seconds)
+
+            async def handle_reminder(self, name):
+                events.append(("began", self.key, attempt()))
+                await asyncio.sleep(shop.work_s)
+                await Tenant.ref("acme", timeout=30).enqueue(self.key)
+                events.append(("ended", self.key, attempt()))
+
+        class Tenant(Entity):
+            kind = "tenant"
+
+            async def init(self, key, state=None):
+                self.waiting = state or []
+
+            @method(atomic=True)
+            async def enqueue(self, job):
+                self.waiting.append(job)
+                await self.save(self.waiting)
+
+        self.job, self.tenant = Job, Tenant
+
+    def __call__(self, node):
+        node.entities.register(self.job, drain_timeout=DRAIN_S, **self.options)
+        node.entities.register(self.tenant, store=self.options.get("store"))
+        node.maps.open("settings", persist=True)
+        node.maps.open("cache")
+        node.reminders.handle("mail", self._mail)
+        spawn(self._listen, node)
+
+    async def _mail(self, key, payload):
+        self.events.append(("began", key, attempt()))
+        await asyncio.sleep(self.work_s)
+        self.events.append(("mailed", key, payload, attempt()))
+
+    async def _listen(self, node):
+        node.reminders.subscribe()
+        while True:
+            self.events.append(("heard", *(await receive())[1:3]))
+
+    async def fill(self, host, *, due_s=100):
+        async def fill():
+            await self.tenant.ref("acme", timeout=30).enqueue("first")
+            await self.job.ref("second", timeout=30).submit(due_s)
+            host.node.maps.open("settings").update(SETTINGS)
+            host.node.maps.open("cache")["hot"] = 1
+            await host.node.reminders.remind_after(("mail", 7), due_s, {"to": "ann"})
+            await host.node.reminders.remind_after("tick", due_s, b"\xff")
+
+        await host.run(fill)
+
+
+SETTINGS = {"theme": {"dark": [1, 2.5]}, (Atom("eu"), 7): b"\xff", "": None} | dict.fromkeys(range(300), "x" * 999)
+FIRED = [
+    ("began", "second", 1),
+    ("ended", "second", 1),
+    ("began", ("mail", 7), 1),
+    ("mailed", ("mail", 7), {"to": "ann"}, 1),
+    ("heard", "tick", b"\xff"),
+]
+
+
+async def open_shop(world, tmp_path, size=3, **options):
+    shop = Shop(**options)
+    hosts = await world.cluster(size, shop, admin_nodes=ADMINS)
+    return shop, hosts, await operator(world, hosts[0], tmp_path / "shop.backup")
+
+
+def settings(host):
+    return host.run(lambda: dict(host.node.maps.open("settings")))
+
+
+# --- what a backup has ------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("size", "make_store"), [(3, lambda: None), (6, lambda: None), (2, Database)])
+@story
+async def test_everything_returns_into_empty_disks(world, tmp_path, size, make_store):
+    shop, hosts, ops = await open_shop(world, tmp_path, size, store=make_store())
+    await shop.fill(hosts[-1], due_s=20)
+    counts = {"job": (1, 0), "tenant": (1, 0), "settings": (len(SETTINGS), 0), "reminders": (2, 0)}
+    assert (await ops.back_up()).parts == counts
+    assert list(tmp_path.iterdir()) == [ops.file] and ops.file.stat().st_mode & 0o077 == 0
+
+    shop = Shop(store=make_store())
+    hosts = await begin_anew(world, hosts, shop)
+    await asyncio.sleep(30)  # All reminders are overdue.
+    ops = await operator(world, hosts[1], ops.file)
+    assert (await ops.restore()).parts == counts
+    for host in hosts:
+        host.power_off()
+    for host in hosts:
+        await host.start()
+    await asyncio.sleep(50)
+    assert await states(hosts[0], "tenant") == {"acme": ["first", "second"]}
+    assert {event[:2] for event in shop.events} == {event[:2] for event in FIRED} and FIRED[-1] in shop.events
+    for host in hosts:
+        assert await settings(host) == SETTINGS
+        assert not await host.run(lambda host=host: dict(host.node.maps.open("cache")))
+
+
+@story
+async def test_a_restore_names_what_differs_and_overwrites_it_on_request(world, tmp_path):
+    shop, hosts, ops = await open_shop(world, tmp_path)
+    await shop.fill(hosts[0])
+    await ops.back_up()
+    ops.file.write_bytes(gzip.compress(ops.file.read_bytes()))
+    assert (await ops.restore()).skips == []
+
+    async def go_on():
+        await shop.tenant.ref("acme").enqueue("later")
+        hosts[2].node.maps.open("settings").update({"theme": "light", "new": 1})
+        await hosts[2].node.reminders.remind_after("tick", 500)
+
+    await hosts[2].run(go_on)
+    await asyncio.sleep(1)
+    assert sorted((await ops.restore()).skips) == ["reminders", "settings", "tenant"]
+    assert (await settings(hosts[1]))["theme"] == "light"
+    assert (await ops.restore(overwrite=True)).skips == []
+    assert await settings(hosts[1]) == SETTINGS | {"new": 1}
+    await asyncio.sleep(120)
+    assert Counter(map(repr, shop.events)) == Counter(map(repr, FIRED))
+    assert await states(hosts[0], "tenant") == {"acme": ["first", "second"]}
+
+    shop.events.clear()  # Reminders that have just fired return too.
+    await ops.restore(overwrite=True)
+    await asyncio.sleep(20)
+    assert Counter(map(repr, shop.events)) == Counter(map(repr, FIRED))
+
+
+@story
+async def test_large_states_and_a_replica_that_lags_are_read_whole(world, tmp_path):
+    shop, hosts, ops = await open_shop(world, tmp_path)
+    wanted = {key: [str(key) * (900_000 if key < 6 else 1)] for key in range(300)}
+    await hosts[0].run(
+        lambda: asyncio.gather(*(shop.tenant.ref(key, timeout=60).enqueue(*wanted[key]) for key in wanted))
+    )
+    hosts[0].kill()
+    for key in range(0, 300, 7):
+        wanted[key].append("later")
+        await hosts[1].run(shop.tenant.ref(key, timeout=60).enqueue, "later")
+    await hosts[0].start()
+    assert await states(hosts[0], "tenant") == wanted
+    await (await operator(world, hosts[0], ops.file)).back_up()
+    hosts = await begin_anew(world, hosts, shop)
+    await (await operator(world, hosts[0], ops.file)).restore()
+    assert await states(hosts[1], "tenant") == wanted
+
+
+@pytest.mark.parametrize("seed", seeds(2, for_release=20))
+def test_orders_that_are_backed_up_under_load_keep_their_money(seed, tmp_path):
+    module = runpy.run_path(str(ROOT / "examples" / "orders" / "orders.py"))
+    balance, order = module["Balance"], module["Order"]
+    opening = {"tea": 10_000, "ann": 100, "ben": 100_000}
+
+    def app(node):
+        node.entities.register(balance)
+        node.entities.register(order)
+
+    async def play(world):
+        hosts = await world.cluster(3, app, admin_nodes=ADMINS)
+        ops = await operator(world, hosts[0], tmp_path / "backup")
+        for key, amount in opening.items():
+            await hosts[0].run(balance.ref(key, timeout=60).add, amount)
+        numbers, placed = count(), []
+
+        async def buy():
+            while True:
+                await order.ref(str(next(numbers)), timeout=60).place(world.rng.choice(["ann", "ben"]), "tea", 10)
+                placed.append(True)
+                await asyncio.sleep(world.rng.uniform(0, 0.03))
+
+        for host in hosts:
+            await host.run(spawn, buy)
+        ops.host.disk.delay = 0.01
+        await world.until(lambda: len(placed) > 50)
+        await ops.back_up()
+
+        hosts = await begin_anew(world, hosts, app)
+        await (await operator(world, hosts[0], ops.file)).restore()
+        assert "accepted" in (await states(hosts[0], order)).values()
+        await asyncio.sleep(30)
+        orders, left = Counter((await states(hosts[0], order)).values()), await states(hosts[0], balance)
+        assert orders["paid"] and not orders["accepted"]
+        assert left["tea"] == opening["tea"] - orders["paid"]
+        assert left["ann"] + left["ben"] == opening["ann"] + opening["ben"] - 10 * orders["paid"]
+
+    World(seed).play(play)
+
+
+# --- the pause --------------------------------------------------------------------------------------------------------
+
+
+@story
+async def test_running_reminders_finish_first_and_due_ones_wait(world, tmp_path):
+    shop, hosts, ops = await open_shop(world, tmp_path)
+    await asyncio.sleep(10)
+    shop.work_s = 5
+    await hosts[0].run(shop.job.ref("running", timeout=30).submit, 0)
+    await shop.fill(hosts[0], due_s=3)
+    ops.host.disk.delay = 0.01
+    backing_up = ops.back_up()
+    await world.until(lambda: ("ended", "running", 1) in shop.events)
+    ops.host.disk.delay = 3  # The pause outlasts its first lease.
+    began = world.now
+    await world.until(lambda: world.now > began + LEASE_S + 5)
+    assert not backing_up.done() and shop.events == [("began", "running", 1), ("ended", "running", 1)]
+    ops.host.disk.delay = 0
+    await backing_up
+    await asyncio.sleep(12)
+    assert Counter(map(repr, shop.events[2:])) == Counter(map(repr, FIRED))
+
+
+@pytest.mark.parametrize("is_concurrent", [False, True])
+@story
+async def test_a_long_reminder_is_interrupted_which_counts_as_no_attempt(world, tmp_path, is_concurrent):
+    shop, hosts, ops = await open_shop(world, tmp_path, concurrent_reminders=is_concurrent)
+    shop.work_s = 1000
+    await shop.fill(hosts[0], due_s=0)
+    await world.until(lambda: len(shop.events) == 3)
+    shop.work_s, began = 0, world.now
+    await ops.back_up()
+    assert FINISH_S <= world.now - began < FINISH_S + 3
+    await asyncio.sleep(20)
+    assert Counter(map(repr, shop.events[3:])) == Counter(map(repr, FIRED[:4]))
+
+
+@pytest.mark.parametrize("death", ["kill", "power_off"])
+@story
+async def test_the_pause_ends_by_itself_if_the_command_dies(world, tmp_path, death):
+    shop, hosts, ops = await open_shop(world, tmp_path)
+    await shop.fill(hosts[0], due_s=10)
+
+    async def hang():  # A killed command would leave its files open in this OS process.
+        admin = ops.host.node.entities._admin
+        async with Pause(admin, await survey(admin, ops.target), is_restore=False).held(print):
+            await asyncio.Event().wait()
+
+    await ops.host.run(spawn, hang)
+    await asyncio.sleep(60)
+    assert not shop.events
+    getattr(ops.host, death)()
+    await asyncio.sleep(LEASE_S + 7)
+    assert Counter(map(repr, shop.events)) == Counter(map(repr, FIRED))
+
+
+@pytest.mark.parametrize("change", ["restart", "newcomer", "frozen command"])
+@story
+async def test_a_backup_fails_if_a_reminder_may_have_run(world, tmp_path, change):
+    shop, hosts, ops = await open_shop(world, tmp_path)
+    await shop.fill(hosts[0])
+    await ops.back_up()
+    earlier = ops.file.read_bytes()
+    ops.host.disk.delay = 2
+    backing_up = ops.back_up()
+    await asyncio.sleep(15)
+    if change == "restart":
+        hosts[2].kill()
+        await hosts[2].start()
+    elif change == "newcomer":
+        world.cut(ops.host, world.host("n4"))  # Its pause comes too late.
+        await world.start("n4", shop, contact_nodes=(hosts[0].name,), admin_nodes=ADMINS)
+        await hosts[0].run(lambda: asyncio.gather(*(shop.job.ref(key, timeout=30).submit(0) for key in ascii_letters)))
+        await world.until(lambda: shop.events)
+        world.heal()
+    else:
+        ops.host.freeze(LEASE_S + 1)
+    with pytest.raises(Refused, match=r"reminders may have run meanwhile.*Run it again"):
+        await backing_up
+    assert list(tmp_path.iterdir()) == [ops.file] and ops.file.read_bytes() == earlier
+    ops.host.disk.delay = 0
+    await ops.back_up()
+
+
+@story
+async def test_a_host_that_joins_meanwhile_waits_too(world, tmp_path):
+    shop, hosts, ops = await open_shop(world, tmp_path)
+    await hosts[0].run(lambda: asyncio.gather(*(shop.job.ref(key, timeout=30).submit(30) for key in ascii_letters)))
+    ops.host.disk.delay = 2
+    backing_up = ops.back_up()
+    await asyncio.sleep(15)
+    await world.start("n4", shop, contact_nodes=(hosts[0].name,), admin_nodes=ADMINS)
+    await asyncio.sleep(25)
+    assert not shop.events and not backing_up.done()
+    assert (await backing_up).parts["job"] == (52, 0)
+    await world.until(lambda: len(shop.events) == 2 * 52, within=10)
+
+
+@story
+async def test_backups_share_the_cluster_but_a_restore_runs_alone(world, tmp_path):
+    shop, hosts, ops = await open_shop(world, tmp_path)
+    other = await operator(world, hosts[1], tmp_path / "other")
+    await shop.fill(hosts[0], due_s=20)
+    ops.host.disk.delay = 2
+    backing_up = ops.back_up()
+    await asyncio.sleep(15)
+    await other.back_up()
+    with pytest.raises(Refused, match=f"{ops.host.name} runs a backup"):
+        await other.restore()
+    await asyncio.sleep(15)
+    assert not shop.events
+    await backing_up
+
+
+@story
+async def test_the_reminders_of_a_restore_that_broke_off_wait_for_the_next_one(world, tmp_path, monkeypatch):
+    shop, hosts, ops = await open_shop(world, tmp_path)
+    await shop.fill(hosts[0], due_s=10)
+    await ops.back_up()
+    hosts = await begin_anew(world, hosts, shop)
+    ops = await operator(world, hosts[0], ops.file)
+    restore = Changes.restore
+
+    async def fail_for_tenants(self, request):
+        if b"acme" in request.entries[0][0]:
+            raise unavailable("the store is away")
+        return await restore(self, request)
+
+    with monkeypatch.context() as patch, pytest.raises(StateUnavailable):
+        patch.setattr(Changes, "restore", fail_for_tenants)
+        await ops.restore()
+    await hosts[0].run(hosts[0].node.reminders.remind_after, "of the new cluster", 1)
+    await asyncio.sleep(100)
+    assert shop.events == [("heard", "of the new cluster", None)]
+    assert (await ops.restore()).skips == []
+    await asyncio.sleep(20)
+    assert Counter(map(repr, shop.events[1:])) == Counter(map(repr, FIRED))
+    assert await states(hosts[0], "tenant") == {"acme": ["first", "second"]}
+
+
+# --- what is refused --------------------------------------------------------------------------------------------------
+
+
+@story
+async def test_what_cannot_be_read_fails_the_backup(world, tmp_path):
+    shop, hosts, ops = await open_shop(world, tmp_path)
+    await shop.fill(hosts[0], due_s=1000)
+    await ops.back_up()
+    earlier = ops.file.read_bytes()
+
+    async def fails(error, text, **options):
+        with pytest.raises(error, match=text):
+            await ops.back_up(**options)
+        assert list(tmp_path.iterdir()) == [ops.file] and ops.file.read_bytes() == earlier
+
+    for host in hosts:
+        await host.run(host.node.maps.close, "settings")
+    await fails(Refused, "has a file of the map 'settings'.*--without settings")
+    for host in hosts[1:]:
+        host.power_off()
+    await fails(StateUnavailable, "majority", without=["settings"])
+    await hosts[0].stop()
+    await hosts[0].start(lambda node: node.maps.open("settings", persist=True))
+    ops = await operator(world, hosts[0], ops.file)
+    await fails(Refused, "the kind 'job' has saved states, but no living node hosts it")
+    assert set((await ops.back_up(without=["job", "tenant"])).parts) == {"settings", "reminders"}
+
+
+@story
+async def test_a_backup_goes_on_without_a_member_that_has_just_died(world, tmp_path):
+    shop, hosts, ops = await open_shop(world, tmp_path)
+    await shop.fill(hosts[0])
+    hosts[2].power_off()
+    assert (await ops.back_up()).parts["tenant"] == (1, 0)
+
+
+@story
+async def test_a_cluster_that_lacks_a_part_gets_nothing(world, tmp_path):
+    shop, hosts, ops = await open_shop(world, tmp_path, 1)
+    await shop.fill(hosts[0])
+    await ops.back_up()
+
+    def half(node):
+        node.entities.register(shop.job)
+        node.maps.open("settings")
+
+    (host,) = await begin_anew(world, hosts, half)
+    ops = await operator(world, host, ops.file)
+    with pytest.raises(Refused, match=r"nothing was restored.*kind 'tenant'.*map 'settings' open with persist=True"):
+        await ops.restore()
+    assert await states(host, "job") == {} and await settings(host) == {}
+    assert set((await ops.restore(without=["tenant", "settings"])).parts) == {"job", "reminders"}
+
+
+@story
+async def test_only_nodes_that_have_something_need_admin_nodes(world, tmp_path):
+    _, hosts, ops = await open_shop(world, tmp_path, 1)
+    web = await world.start("web", contact_nodes=(hosts[0].name,))
+    await asyncio.sleep(5)
+    await ops.back_up()
+    await web.run(lambda: web.node.maps.open("sessions", persist=True))
+    for command in (ops.back_up, ops.restore):
+        with pytest.raises(Refused, match=f"on {web.name}: add it to the admin_nodes"):
+            await command()
+    admin = web.node.entities._admin
+    for request in [
+        wire.Survey(is_needed=False),
+        wire.Pause(1, is_restore=False, renews=False),
+        wire.ReadTable("settings", 0),
+        wire.WriteTable(None, (), overwrites=True),
+    ]:
+        with pytest.raises(Refused, match="admin_nodes"):
+            await web.run(admin.ask_node, Atom(hosts[0].name), request)
+
+
+@story
+async def test_a_cluster_that_was_never_initialized_has_its_maps_backed_up(world, tmp_path):
+    (host,) = await world.cluster(1, Shop(), admin_nodes=ADMINS, auto_init=False)
+    ops = await operator(world, host, tmp_path / "backup")
+    await host.run(lambda: host.node.maps.open("settings").update(a=1))
+    assert (await ops.back_up()).parts == {"job": (0, 0), "tenant": (0, 0), "settings": (1, 0), "reminders": (0, 0)}
+    assert (await ops.restore()).skips == []
+
+
+@story
+async def test_a_damaged_file_restores_all_or_nothing(world, tmp_path):
+    shop, (host,), ops = await open_shop(world, tmp_path, 1)
+    await host.run(shop.tenant.ref("acme", timeout=30).enqueue, "first")
+    await host.run(lambda: host.node.maps.open("settings").update(a=1))
+    await host.run(host.node.reminders.remind_after, "tick", 3000)
+    counts = (await ops.back_up()).parts
+    whole = ops.file.read_bytes()
+    for size in range(0, len(whole), 13):
+        ops.file.write_bytes(whole[:size])
+        with pytest.raises(ConfigError, match=r"damaged|not a backup"):
+            await ops.restore(overwrite=True)
+    for at in range(0, len(whole), 3):
+        ops.file.write_bytes(whole[:at] + bytes([whole[at] ^ (1 << at % 8)]) + whole[at + 1 :])
+        seen = Seen()
+        restoring = commands.restore(ops.host.node.entities._admin, ops.target, ops.file, seen, overwrite=True)
+        try:
+            await ops.host.run(lambda restoring=restoring: restoring)
+        except ConfigError:
+            assert not seen.parts
+        else:  # Such as the date of a member.
+            assert seen.parts == counts
+    assert await states(host, "tenant") == {"acme": ["first"]} and await settings(host) == {"a": 1}
+
+
+@story
+async def test_the_files_of_a_kind_and_of_a_cluster_are_told_apart(world, tmp_path):
+    shop, (host,), ops = await open_shop(world, tmp_path, 1)
+    await shop.fill(host)
+    await host.run(host.node.entities.backup, "job", ops.file)
+    with pytest.raises(ConfigError, match="restore it with `barrel entities restore`"):
+        await ops.restore()
+    with pytest.raises(ConfigError, match="is no backup of a cluster"):
+        await ops.back_up()
+    await ops.back_up(overwrite=True)
+    with pytest.raises(ConfigError, match="needs `barrel restore`"):
+        await host.run(host.node.entities.restore, "job", ops.file)
+    with zipfile.ZipFile(ops.file) as archive:
+        part = archive.extract("entities/job.states", tmp_path)
+    assert (await host.run(host.node.entities.restore, "job", part, overwrite=True)).written == 1
+
+
+@story
+async def test_what_a_failed_backup_has_left_in_a_pipe_is_refused(world, tmp_path):
+    class Pipe(io.RawIOBase):
+        def write(self, data):
+            written.extend(data)
+            return len(data)
+
+    shop, hosts, ops = await open_shop(world, tmp_path)
+    await shop.fill(hosts[0])
+    written, file, ops.file = bytearray(), ops.file, Pipe()
+    ops.host.disk.delay = 1
+    backing_up = ops.back_up()
+    await world.until(lambda: b"reminders.table" in written)
+    hosts[2].kill()
+    with pytest.raises(BarrelError):
+        await backing_up
+    file.write_bytes(written)
+    ops.file, ops.host.disk.delay = file, 0
+    with pytest.raises(ConfigError, match="damaged"):
+        await ops.restore()
