@@ -4,11 +4,11 @@ from pathlib import Path
 
 from channels.generic.websocket import AsyncJsonWebsocketConsumer
 from channels.routing import ProtocolTypeRouter, URLRouter
-from channels.security.websocket import AllowedHostsOriginValidator
+from channels.security.websocket import AllowedHostsOriginValidator, WebsocketDenier
 from django.conf import settings
 from django.core.asgi import get_asgi_application
 from django.http import HttpResponse
-from django.urls import path
+from django.urls import re_path
 
 settings.configure(
     ROOT_URLCONF=__name__,
@@ -39,6 +39,8 @@ class Chat(AsyncJsonWebsocketConsumer):
 
 
 page = Path(__file__).with_name("chat.html").read_text()
-urlpatterns = [path("<slug:room>", lambda request, room: HttpResponse(page))]
-sockets = AllowedHostsOriginValidator(URLRouter([path("<slug:room>", Chat.as_asgi())]))
+ROOM = r"^(?P<room>[-a-zA-Z0-9_]{1,99})$"  # what Channels allows as the name of a group
+urlpatterns = [re_path(ROOM, lambda request, room: HttpResponse(page))]
+routes = URLRouter([re_path(ROOM, Chat.as_asgi()), re_path("", WebsocketDenier.as_asgi())])
+sockets = AllowedHostsOriginValidator(routes)
 application = ProtocolTypeRouter({"http": get_asgi_application(), "websocket": sockets})

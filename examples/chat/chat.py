@@ -1,5 +1,6 @@
 # A chat. Each room is an entity, and each open page listens to the topic of its room.
 import asyncio
+from contextlib import suppress
 from pathlib import Path
 
 from fastapi import FastAPI, WebSocket, responses
@@ -45,7 +46,8 @@ async def show_online(socket: WebSocket, room: str, user: str):
         while True:
             users = sorted(name for place, name in node.groups.which() if place == room)
             await socket.send_json({"online": users})
-            await receive()
+            with suppress(TimeoutError):  # The page takes a longer silence for a lost server.
+                await receive(timeout=3)
 
 
 @app.websocket("/chat")

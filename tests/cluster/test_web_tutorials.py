@@ -27,6 +27,7 @@ from harness.os_process import wait_until_frozen
 from harness.paths import ROOT
 from harness.waiting import block_until
 from harness.web.asgi import TOKEN
+from harness.web.proxy import Proxy
 
 NODES = ("one", "two", "three")
 
@@ -81,7 +82,7 @@ def programs(tmp_path: Path) -> Iterator[Programs]:
         programs.kill(name)
 
 
-@pytest.mark.parametrize(("name", "most"), [("agents", 60), ("chat", 60), ("channels", 50)])
+@pytest.mark.parametrize(("name", "most"), [("agents", 60), ("chat", 62), ("channels", 50)])
 def test_an_example_is_short(name: str, most: int) -> None:
     lines = [line for file in (ROOT / "examples" / name).glob("*.py") for line in file.read_text().splitlines()]
     assert 0 < len(lines) <= most
@@ -172,6 +173,7 @@ def test_the_chat_goes_on_in_a_browser_while_the_node_of_its_room_is_killed(prog
         programs.running[home].send_signal(signal.SIGSTOP)  # so that a call is under way when the node dies
         wait_until_frozen(programs.running[home].pid)
         say(ben, "still there?")
+        expect(ben.locator("li.pending")).to_have_text(["ben: still there? (pending)"])
         programs.kill(home)
         for page in (ann, ben):
             expect(page.locator("li")).to_have_text(["ann: <b>hello</b>", "ben: still there?"])
@@ -180,6 +182,19 @@ def test_the_chat_goes_on_in_a_browser_while_the_node_of_its_room_is_killed(prog
         expect(ben.locator("#online")).to_have_text("ben")
         expect(ben.locator("li")).to_have_count(0)
         expect(ann.locator("#online")).to_have_text("ann")
+
+        with Proxy(url) as proxy:
+            ann.goto(f"{proxy.url}/?room=tea&user=ann")
+            for number, fault in enumerate((proxy.hang, proxy.fail)):
+                expect(ann.locator("#online")).to_have_text("ann")
+                fault()
+                say(ann, f"line {number}")
+                expect(ann.get_by_role("alert")).to_contain_text("server is lost")
+                expect(ann.locator("li").last).to_have_text(f"ann: line {number} (pending)")
+                proxy.heal()
+                expect(ann.locator("li").last).to_have_text(f"ann: line {number}")
+                expect(ann.locator("#lost")).to_be_empty()
+            expect(ann.locator("li")).to_have_count(4)
 
 
 @pytest.mark.slow
@@ -208,6 +223,19 @@ def test_two_browsers_talk_through_channels_while_a_third_worker_is_killed(progr
             pages[number % 2].get_by_label("Message").press("Enter")
             for page in pages:
                 expect(page.locator("li")).to_have_text(lines[: number + 1])
+
+        page = pages[0]
+        page.set_viewport_size({"width": 360, "height": 700})
+        page.get_by_label("Message").fill("w" * 1000)
+        page.get_by_label("Message").press("Enter")
+        expect(page.locator("li").last).to_have_text("w" * 1000)
+        assert page.evaluate("document.documentElement.scrollWidth") <= 360
+        url = programs.url(NODES[1])
+        assert [page.request.get(f"{url}/{'r' * size}").status for size in (99, 100)] == [200, 404]
+        opens = """(url) => new Promise((tell) => Object.assign(new WebSocket(url), {
+            onopen: () => tell(true), onclose: () => tell(false) }))"""
+        assert [page.evaluate(opens, f"ws{url[4:]}/{'r' * size}") for size in (99, 100)] == [True, False]
+        assert "Traceback" not in programs.log(NODES[1])
 
         for name in NODES[1:]:  # Ctrl-C, with a browser that is still there
             before = len(programs.log(name))

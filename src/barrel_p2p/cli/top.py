@@ -87,7 +87,8 @@ async def run(arguments: argparse.Namespace) -> None:
 
 async def _look(source: Source, max_nodes: int) -> Cluster:
     cluster = await crawl(source, max_nodes)
-    cluster.services = (await consult(source))["services"]
+    directory = await consult(source)
+    cluster.services, cluster.members = directory["services"], directory["members"]
     return cluster
 
 

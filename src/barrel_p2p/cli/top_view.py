@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
+import unicodedata
 from collections.abc import Sequence
-from itertools import chain, pairwise
+from itertools import accumulate, chain
 from typing import Final
 from xml.sax.saxutils import escape
 
@@ -15,10 +16,12 @@ from barrel_p2p.observe import health, services, tables
 from barrel_p2p.observe.crawl import Cluster, Snapshot
 from barrel_p2p.observe.health import Load, Trends
 from barrel_p2p.observe.tables import Row, safe_text, time_text
+from barrel_p2p.support.cuts import cut_name
 
 ORDERS: Final = ("mailbox", "wakes", "name")  # of the processes
 BARS: Final = "▁▂▃▄▅▆▇█"
 PLOT: Final = 20  # characters
+MIN_NAME: Final = 22  # columns that a name keeps in a table that is too wide
 _CLIENT: Final = re.compile(r"\b(client-[0-9a-f]{8})[0-9a-f]{24}@")  # whole names would push the numbers out of view
 _REPLICA: Final = re.compile(r"^barrel_p2p_|_replica(?=\$|$)")  # the parts of a name that tell nothing
 
@@ -49,7 +52,7 @@ class View(Struct, frozen=True):
         }
         others = {
             tables.PEERS: tables.peers(snapshot, earlier, now.visitor),
-            tables.NODES: tables.nodes(now, before),
+            tables.NODES: tables.nodes(now, before, health.lost_nodes(now)),
             tables.HOSTS: tables.hosts(now),
             tables.SCHEDULES: tables.schedules(now),
             tables.PROCESSES: self._processes(snapshot, earlier, ours=False),
@@ -57,21 +60,22 @@ class View(Struct, frozen=True):
         }
         parts = [
             [_title(snapshot, now, clock, self.width)],
-            self._problems(now),
-            *(_table(titles, rows, self.rows) for titles, rows in work.items() if rows),
+            self._problems(now, before),
+            *(_table(titles, rows, self.rows, self.width) for titles, rows in work.items() if rows),
             [*_facts(snapshot), *(_sizes(snapshot) if snapshot["replicas"] else [])],
-            *(_table(titles, rows, self.rows) for titles, rows in others.items() if rows),
+            *(_table(titles, rows, self.rows, self.width) for titles, rows in others.items() if rows),
         ]
-        return "\n\n".join("\n".join(safe_text(line)[: self.width].rstrip() for line in part) for part in parts)
+        return "\n\n".join("\n".join(_cut_line(line, self.width) for line in part) for part in parts)
 
-    def _problems(self, now: Cluster) -> list[str]:
+    def _problems(self, now: Cluster, before: Cluster) -> list[str]:
         """A detail has a line of its own, because it is long and a terminal is narrow."""
-        rows = health.problems(now)
+        rows = health.problems(now, before)
+        verdict = health.verdict(now, before, rows).text
         if not rows:
-            return [health.all_clear(now)]
-        head, *lines = _table(health.PROBLEMS[:-1], [row[:-1] for row in rows], self.rows, texts=4)
+            return [verdict]
+        head, *lines = _table(health.PROBLEMS[:-1], [row[:-1] for row in rows], self.rows, self.width, texts=4)
         details = [f"  {row[-1]}" for row in rows[: self.rows]]
-        return [head, *chain(*zip(lines, details, strict=False)), *lines[len(details) :]]
+        return [verdict, head, *chain(*zip(lines, details, strict=False)), *lines[len(details) :]]
 
     def _processes(self, snapshot: Snapshot, earlier: Snapshot, *, ours: bool) -> list[Row]:
         """Only the order by name lists the idle ones."""
@@ -118,18 +122,51 @@ def _sizes(snapshot: Snapshot) -> list[str]:
 # --- the tables -------------------------------------------------------------------------------------------------------
 
 
-def _table(titles: Sequence[str], rows: list[Row], limit: int, texts: int = 2) -> list[str]:
+def _table(titles: Sequence[str], rows: list[Row], limit: int, width: int, texts: int = 2) -> list[str]:
     """Columns as wide as their longest entry, with numbers on the right. Rows past the limit are counted."""
     shown = [tuple(titles), *(tuple(_CLIENT.sub(r"\1...@", cell) for cell in row) for row in rows[:limit])]
-    widths = [max((len(row[i]) for row in shown if i < len(row) == len(titles)), default=0) for i in range(len(titles))]
-    widths[0] = max(len(row[0]) for row in shown)  # a short row has a name, and a text across the other columns
+    whole = [row for row in shown if len(row) == len(titles)]
+    widths = [max(_columns(row[i]) for row in whole) for i in range(len(titles))]
+    widths[0] = max(_columns(row[0]) for row in shown)  # a short row has a name, and a text across the other columns
+    _narrow_names(widths, texts, width)
     lines = ["  ".join(_cell(row, i, widths, texts) for i in range(len(row))) for row in shown]
     return lines + ([f"... and {len(rows) - limit} more"] if len(rows) > limit else [])
 
 
+def _narrow_names(widths: list[int], texts: int, width: int) -> None:
+    """Long names must not push the numbers out of view. The last column may be cut with its line."""
+    while sum(widths[:-1]) + 2 * (len(widths) - 1) + min(widths[-1], MIN_NAME) > width:
+        widest = max(range(texts), key=widths.__getitem__)
+        if widths[widest] <= MIN_NAME:
+            return
+        widths[widest] -= 1
+
+
 def _cell(row: Row, i: int, widths: list[int], texts: int) -> str:
-    left = i < texts or i == len(widths) - 1
-    return row[i].ljust(widths[i]) if left else row[i].rjust(widths[i])
+    text = row[i]
+    if i < texts and (i == 0 or len(row) == len(widths)):
+        for limit in range(len(text) - 1, MIN_NAME // 2, -1):
+            if _columns(text) <= widths[i]:
+                break
+            text = cut_name(row[i], limit)
+    padding = " " * (widths[i] - _columns(text))
+    return text + padding if i < texts or i == len(widths) - 1 else padding + text
+
+
+def _cut_line(line: str, width: int) -> str:
+    line = safe_text(line).rstrip()
+    if _columns(line) <= width:
+        return line
+    ends = accumulate(map(_columns, line))
+    return line[: sum(end < width for end in ends)] + "…"
+
+
+def _columns(text: str) -> int:
+    """The width of a text in a terminal."""
+    if text.isascii():
+        return len(text)
+    spacing = (letter for letter in text if unicodedata.category(letter) not in ("Mn", "Me", "Cf"))
+    return sum(2 if unicodedata.east_asian_width(letter) in "WF" else 1 for letter in spacing)
 
 
 def _plot(loads: tuple[Load, ...]) -> str:
@@ -149,7 +186,7 @@ BACKGROUND, EDGE, TEXT, HEADING, FIRST = "#1b1f27", "#4a5261", "#d8dee9", "#8fbc
 def picture(text: str, title: str) -> str:
     """Text of a terminal as SVG, on its own background, so that it can be read on a bright page and on a dark one.
 
-    The first line is highlighted, and so are the heads of the tables: lines of capitals after an empty line.
+    The first line is highlighted, and so are the heads of the tables: lines of capitals.
     """
     lines = text.splitlines()
     width = 2 * MARGIN + max(map(len, lines), default=0) * CELL
@@ -162,9 +199,9 @@ def picture(text: str, title: str) -> str:
         f'<rect x="0.5" y="0.5" width="{width - 1:.0f}" height="{height - 1}" rx="8" fill="{BACKGROUND}" '
         f'stroke="{EDGE}"/>',
     ]
-    for number, (before, line) in enumerate(pairwise(["", *lines])):
+    for number, line in enumerate(lines):
         if line.strip():
-            heading = not before and line.isupper()
+            heading = line.isupper() and not line.startswith(" ")
             colour = FIRST if number == 0 else HEADING if heading else TEXT
             drawn.append(_line(line, MARGIN + number * LINE + 14, colour, bold=number == 0 or heading))
     return "\n".join([*drawn, "</svg>"]) + "\n"

@@ -12,11 +12,14 @@ from itertools import accumulate
 from typing import Final
 
 from barrel_p2p.metrics.instruments import CATALOGUE, Instrument
-from barrel_p2p.metrics.telemetry import Distribution, Measured
+from barrel_p2p.metrics.telemetry import Distribution, Measured, Metric
+from barrel_p2p.support.pace import Pace
+from barrel_p2p.support.slices import batched
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 """The content type for an HTTP response that carries ``prometheus_text``."""
 
+LINES_PER_PIECE: Final = 100
 _UNITS: Final = {"s": "_seconds", "By": "_bytes"}
 
 
@@ -29,15 +32,28 @@ def prometheus_text(*nodes: Measured) -> str:
             return Response(prometheus_text(node), content_type=CONTENT_TYPE)
     """
     measured = [(str(node.name), node.telemetry.metrics()) for node in nodes]
+    return "\n".join(_page(measured)) + "\n"
+
+
+async def prometheus_text_in_steps(node: Measured) -> str:
+    """As ``prometheus_text``, but other tasks run meanwhile."""
+    pace = Pace()
+    measured = [(str(node.name), await node.telemetry.metrics_in_steps(pace))]
     lines: list[str] = []
+    for batch in batched(_page(measured), LINES_PER_PIECE):
+        lines += batch
+        await pace.give_way()
+    return "\n".join(lines) + "\n"
+
+
+def _page(measured: list[tuple[str, dict[str, Metric]]]) -> Iterator[str]:
     for instrument in CATALOGUE:
         name = name_of(instrument)
-        lines.append(f"# HELP {name} {_escaped(instrument.text)}")
-        lines.append(f"# TYPE {name} {instrument.kind}")
+        yield f"# HELP {name} {_escaped(instrument.text)}"
+        yield f"# TYPE {name} {instrument.kind}"
         for node, metrics in measured:
             for values, number in metrics[instrument.name].series.items():
-                lines += _lines(name, [("node", node), *instrument.labels(values).items()], number)
-    return "\n".join(lines) + "\n"
+                yield from _lines(name, [("node", node), *instrument.labels(values).items()], number)
 
 
 def name_of(instrument: Instrument) -> str:

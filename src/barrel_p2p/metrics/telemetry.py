@@ -19,6 +19,7 @@ from msgspec import Struct
 
 from barrel_p2p.metrics.instruments import CATALOGUE, LOOP_LAG, NODE_ATTRIBUTES, Instrument
 from barrel_p2p.support.machine import BEAT, next_beat
+from barrel_p2p.support.pace import Pace
 from barrel_p2p.term.node_name import has_ephemeral_name
 
 log = logging.getLogger("barrel_p2p.metrics")
@@ -123,6 +124,14 @@ class Telemetry:
     def metrics(self) -> dict[str, Metric]:
         """The current values of all instruments, by name."""
         return {instrument.name: Metric(instrument, self._series(instrument)) for instrument in CATALOGUE}
+
+    async def metrics_in_steps(self, pace: Pace) -> dict[str, Metric]:
+        """As ``metrics``, but other tasks run meanwhile. Some instruments look at each process."""
+        metrics = {}
+        for instrument in CATALOGUE:
+            metrics[instrument.name] = Metric(instrument, self._series(instrument))
+            await pace.give_way()
+        return metrics
 
     def listen(self, listener: Listener) -> Callable[[], None]:
         """Call ``listener`` with each new value of a histogram. Returns a function that removes the listener."""

@@ -83,12 +83,14 @@ class Cluster(Struct):
         seen: Snapshots by node name, in the order in which the nodes were found.
         unseen: Nodes without a snapshot, and the reason.
         services: The services of the target's directory, if somebody has asked for it.
+        members: The number of living nodes in that directory.
     """
 
     visitor: Atom | None
     seen: dict[Atom, Snapshot] = field(default_factory=dict)
     unseen: dict[Atom, str] = field(default_factory=dict)
     services: list[tuple[str, int, list[Atom]]] = field(default_factory=list)
+    members: int = 0
 
     def describe_unseen(self) -> list[str]:
         """How many nodes have no snapshot, such as ``["1 not observable", "2 clients"]``."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from heapq import nlargest
@@ -24,6 +25,7 @@ from barrel_p2p.process.incidents import KEEP_S
 from barrel_p2p.registry.service import RegistryService, name_key
 from barrel_p2p.servers.stuck import stack_of
 from barrel_p2p.storage.embedded.service import EmbeddedStore
+from barrel_p2p.support.cuts import MAX_COMPARED, cut_name, cut_text
 from barrel_p2p.support.shown import shown
 from barrel_p2p.term.types import Atom
 
@@ -31,12 +33,14 @@ MAX_PROBLEMS: Final = 40  # in a snapshot, which must fit into the smallest ``ma
 MAX_METERS: Final = 50  # services in a snapshot: those with the most calls
 MAX_KEY: Final = 80  # characters
 MAX_DETAIL: Final = 200
+#: What ``repr`` escapes although it belongs to words and emoji: joiners, marks of direction, and the tags of flags.
+_ESCAPED_LETTER: Final = re.compile(r"\\\\|\\(?:u(200[c-f])|U(000e00[2-7][0-9a-f]))")
 
 #: The most urgent first.
 URGENCY: Final = (
-    "no answer", "vanished", "dead", "failed", "missing", "unreachable", "disk fails", "damaged", "unready", "stuck",
-    "crashing", "restarting", "calls fail", "rejected", "reminder fails", "schedule fails", "overloaded", "blocking",
-    "behind", "slow loop", "long mailbox", "reminder late",
+    "no answer", "vanished", "dead", "silent", "failed", "missing", "unreachable", "disk fails", "damaged", "unready",
+    "stuck", "crashing", "restarting", "calls fail", "rejected", "reminder fails", "schedule fails", "overloaded",
+    "blocking", "behind", "slow loop", "long mailbox", "busy link", "bad data", "reminder late",
 )  # fmt: skip
 
 
@@ -66,11 +70,16 @@ def ranked(findings: Iterable[Finding]) -> list[Finding]:
     """Take turns among the sorts of problems, so that a hundred crashing keys don't hide one stuck key."""
     seen: Counter[tuple[str, str]] = Counter()
     ranks = []
-    for finding in sorted(findings, key=lambda each: (each.quiet > 60, -(each.age or 0.0))):
+    for finding in sorted(findings, key=_within_its_sort):
         seen[finding.what, finding.kind] += 1
         urgency = URGENCY.index(finding.what) if finding.what in URGENCY else len(URGENCY)
         ranks.append(((seen[finding.what, finding.kind], urgency), finding))
     return [finding for _, finding in sorted(ranks, key=lambda rank: rank[0])]
+
+
+def _within_its_sort(finding: Finding) -> tuple[bool, bool, int, float]:
+    """What repeats or lasts comes first. Only the magnitude of a count matters, so that rows seldom swap."""
+    return finding.count == 1, finding.quiet > 60, -finding.count.bit_length(), -(finding.age or 0.0)
 
 
 def problems_of(node: Node, metrics: Mapping[str, Metric]) -> list[dict[Atom, Any]]:
@@ -82,8 +91,19 @@ def problems_of(node: Node, metrics: Mapping[str, Metric]) -> list[dict[Atom, An
         *_of_reminders(node),
     ]
     findings = ranked(found)[:MAX_PROBLEMS]
-    cut = [structs.replace(finding, detail=finding.detail[:MAX_DETAIL]) for finding in findings]
+    cut = [structs.replace(finding, detail=cut_text(_readable(finding.detail), MAX_DETAIL)) for finding in findings]
     return [{Atom(name): value for name, value in structs.asdict(finding).items()} for finding in cut]
+
+
+def _key_text(term: Any) -> str:
+    return cut_name(_readable(shown(term, MAX_COMPARED)), MAX_KEY)
+
+
+def _readable(text: str) -> str:
+    def letter(escape: re.Match[str]) -> str:
+        return chr(int(escape[escape.lastindex], 16)) if escape.lastindex else escape[0]
+
+    return _ESCAPED_LETTER.sub(letter, text)
 
 
 def _of_the_node(node: Node, metrics: Mapping[str, Metric]) -> Iterator[Finding]:
@@ -109,6 +129,8 @@ def _of_members(node: Node) -> Iterator[Finding]:
         is_recent = peer.lost_at > 0 and quiet <= KEEP_S  # Only another dial would show that the fault has passed.
         if peer.is_connected:
             yield Finding("unreachable", name, "it is connected, but doesn't answer", subject=subject)
+        elif peer.was_killed:
+            yield Finding("silent", name, "its port has closed without a goodbye, as after a kill", subject=subject)
         elif is_recent and peer.dial_failure not in (None, "busy"):
             why = node._kernel.connections.away(peer.name).removeprefix(f"{subject} is not reachable: ")
             yield Finding("unreachable", name, why, subject=subject, quiet=quiet)
@@ -138,7 +160,7 @@ def _of_entities(node: Node) -> Iterator[Finding]:
     for kind, host in node._service(EntitiesService).hosts.items():
         for each in host.health.problems():
             count = 0 if each.what == "stuck" else each.count
-            key, age, quiet = shown(each.key.term, MAX_KEY), now - each.since, now - each.last
+            key, age, quiet = _key_text(each.key.term), now - each.since, now - each.last
             yield Finding(each.what, name, each.detail, kind, key, each.method, age, quiet, count)
 
 
@@ -148,7 +170,8 @@ def _of_reminders(node: Node) -> Iterator[Finding]:
         is_schedule = each.kind.startswith(SCHEDULE)
         what = "schedule fails" if is_schedule else "reminder fails"
         subject = each.kind.removeprefix(SCHEDULE) if is_schedule else each.title.removeprefix("the reminder ")
-        yield Finding(what, name, each.detail, "", subject[:MAX_KEY], "", now - each.since, now - each.last, each.count)
+        subject = cut_name(_readable(subject), MAX_KEY)
+        yield Finding(what, name, each.detail, "", subject, "", now - each.since, now - each.last, each.count)
 
 
 def work_of(node: Node, metrics: Mapping[str, Metric], kinds: list[str]) -> list[dict[Atom, Any]]:
@@ -176,7 +199,7 @@ def work_of(node: Node, metrics: Mapping[str, Metric], kinds: list[str]) -> list
             Atom("rejected"): rejected[kind],
             Atom("seconds"): float(sum(each.total for each in some)),
             Atom("buckets"): [sum(each.buckets[at] for each in some) for at in range(len(CALL_DURATION.bounds) + 1)],
-            Atom("busiest"): [(shown(key.term, MAX_KEY), rate) for key, rate in busiest.get(kind, ())],
+            Atom("busiest"): [(_key_text(key.term), rate) for key, rate in busiest.get(kind, ())],
         }
         for kind, some in durations.items()
     ]

@@ -6,15 +6,17 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import accumulate
 from math import inf
-from typing import Final
+from typing import Final, Literal
 
 from msgspec import Struct, structs
 
 from barrel_p2p.metrics.instruments import CALL_DURATION
 from barrel_p2p.observe import tables
 from barrel_p2p.observe.crawl import CLIENT, NOT_OBSERVABLE, Cluster, Snapshot
-from barrel_p2p.observe.findings import Finding, ranked
+from barrel_p2p.observe.findings import MAX_PROBLEMS, Finding, ranked
 from barrel_p2p.observe.tables import Row, safe_text, time_text
+from barrel_p2p.term.node_name import is_node_name
+from barrel_p2p.term.types import Atom
 
 LATE_MS: Final = 50.0  # a delay of the event loop that deserves a warning; a calm one is below 5 ms
 LONG: Final = 1_000  # messages in a mailbox that do
@@ -26,8 +28,10 @@ PROBLEMS: Final = ("PROBLEM", "WHERE", "METHOD", "NODE", "AGE", "TIMES", "DETAIL
 KINDS: Final = ("ENTITIES", "RUNNING", "CALLS/S", "ERRORS/S", "REJECTED/S", "MEAN MS", "P99 MS", "CALLS OVER TIME")
 KEYS: Final = ("BUSIEST KEYS", "NODE", "MSG/S")
 
-_LOSSES: Final = ("dead", "failed", "vanished", "unreachable")  # Many nodes report the same one.
-_ABSENCES: Final = ("missing", "failed", "dead", "no answer", "unreachable")  # Each explains those after it.
+_LOST_NODES: Final = ("silent", "dead", "failed")  # Their subject is a node.
+#: Several nodes may report the same one.
+_SHARED: Final = (*_LOST_NODES, "vanished", "unreachable", "reminder fails", "schedule fails")
+_ABSENCES: Final = ("missing", "failed", "dead", "silent", "no answer", "unreachable")  # Each explains those after it.
 _HOST_OF: Final = "host of "
 _HOSTS: Final = {
     "missing": ("missing", "start it, or see `barrel entities forget-host`"),
@@ -40,19 +44,46 @@ _HOSTS: Final = {
 # --- problems ---------------------------------------------------------------------------------------------------------
 
 
-def problems(now: Cluster) -> list[Row]:
-    """The rows of ``PROBLEMS``."""
-    findings = [*_of_hosts(now), *_merged(_of_nodes(now))]
+class Verdict(Struct, frozen=True):
+    """The headline of a view."""
+
+    tone: Literal["well", "sick", "unknown"]
+    text: str
+
+
+def problems(now: Cluster, before: Cluster | None = None) -> list[Row]:
+    """The rows of ``PROBLEMS``. With ``before``, each error that has been counted since then has a row."""
+    reported = list(_of_nodes(now))
+    findings = [*_of_hosts(now), *_merged(reported)]
+    if before is not None:
+        findings += _of_counts(now, before, reported)
     return [_row(finding) for finding in ranked(_without_consequences(findings))]
 
 
-def all_clear(now: Cluster) -> str:
-    """The text for a cluster without problems. A node that can't report any is not known to be well."""
-    silent = sum(why != CLIENT for why in now.unseen.values())
-    if not silent:
-        return "Nothing is wrong."
-    nodes = "1 node is" if silent == 1 else f"{silent} nodes are"
-    return f"No problems are known, but {nodes} not observable."
+def verdict(now: Cluster, before: Cluster, rows: list[Row]) -> Verdict:
+    """A cluster is well only if it has no problems, all its nodes have reported, and its rates are known."""
+    if rows:
+        is_cut = any(len(snapshot["problems"]) >= MAX_PROBLEMS for snapshot in now.seen.values())
+        count = "1 problem" if len(rows) == 1 else f"{len(rows):,} problems"
+        return Verdict("sick", f"{count} and more" if is_cut else count)
+    if silent := sum(why != CLIENT for why in now.unseen.values()):
+        return Verdict("unknown", f"No problems are known, but {_nodes_are(silent)} not observable.")
+    if (unasked := now.members - len(now.seen) - len(now.unseen)) > 0:
+        return Verdict("unknown", f"No problems are known, but {_nodes_are(unasked)} not shown.")
+    if not all(_span(snapshot, before.seen.get(name, {})) for name, snapshot in now.seen.items()):
+        return Verdict("unknown", "No problems are known yet. The rates are being measured.")
+    return Verdict("well", "Nothing is wrong.")
+
+
+def lost_nodes(now: Cluster) -> dict[Atom, str]:
+    """The members that have gone without a graceful stop, and what is known of each."""
+    findings = _without_consequences([each for each in _of_nodes(now) if each.what in _LOST_NODES])
+    lost = {Atom(each.subject): f"{each.what}: {each.detail}" for each in findings if is_node_name(each.subject)}
+    return {name: text for name, text in lost.items() if name not in now.seen}
+
+
+def _nodes_are(count: int) -> str:
+    return "1 node is" if count == 1 else f"{count} nodes are"
 
 
 def _of_hosts(now: Cluster) -> Iterator[Finding]:
@@ -75,17 +106,72 @@ def _of_nodes(now: Cluster) -> Iterator[Finding]:
             yield Finding(node=name, age=told["age"], quiet=told["quiet"], count=told["count"], **texts)
         if snapshot["lag_ms"] >= LATE_MS:
             yield Finding("slow loop", name, f"its event loop is {snapshot['lag_ms']:,.0f} ms late")
-        for process in snapshot["top"]:
-            if process["mailbox"] >= LONG:
-                detail = f"{process['mailbox']:,} messages wait"
-                yield Finding("long mailbox", name, detail, subject=safe_text(process["name"]))
+        full = [(process["name"], process["mailbox"]) for process in snapshot["top"] if process["mailbox"] >= LONG]
+        for process, mailbox in full or [("", snapshot["longest"])]:  # A snapshot doesn't list all processes.
+            if mailbox >= LONG:
+                yield Finding("long mailbox", name, f"{mailbox:,} messages wait", subject=safe_text(process))
+        for peer in snapshot["peers"]:
+            if peer["busy"]:
+                detail = f"senders wait, and {tables.size_text(peer['queued'])} are queued"
+                yield Finding("busy link", name, detail, subject=f"to {peer['node']}")
+
+
+def _of_counts(now: Cluster, before: Cluster, reported: list[Finding]) -> Iterator[Finding]:
+    """The errors in the tables that no node has reported as a problem."""
+    for name, snapshot in now.seen.items():
+        earlier = before.seen.get(name, {})
+        if not (seconds := _span(snapshot, earlier)):
+            continue
+        recent = [each for each in reported if each.node == name and each.quiet <= seconds]
+        if (malformed := snapshot["dropped"] - earlier["dropped"]) > 0:
+            yield Finding("bad data", name, f"it drops {_number(malformed / seconds)} malformed messages per second")
+        for service, dropped, failed in _errors(snapshot["services"], earlier["services"], "name", seconds):
+            if dropped:
+                detail = f"{_number(dropped)} calls per second are dropped, because their callers time out or leave"
+                yield Finding("overloaded", name, detail, subject=service)
+            if failed and not any(each.what == "crashing" and _names(each, service) for each in recent):
+                detail = f"{_number(failed)} calls per second crash, or are interrupted because their callers leave"
+                yield Finding("calls fail", name, detail, subject=service)
+        for kind, rejected, failed in _errors(snapshot["work"], earlier["work"], "kind", seconds):
+            known = {each.what for each in recent if (each.kind or each.subject) == kind}
+            if rejected and not known & {"overloaded", "rejected"}:
+                yield Finding("overloaded", name, f"{_number(rejected)} calls per second are rejected", kind)
+            if failed and not known & {"overloaded", "crashing", "reminder fails"}:
+                detail = f"{_number(failed)} calls per second crash, or end because their callers time out or leave"
+                yield Finding("calls fail", name, detail, kind)
+
+
+def _errors(
+    counts: list[Snapshot], earlier: list[Snapshot], name: str, seconds: float
+) -> Iterator[tuple[str, float, float]]:
+    """Each service or kind, with its rejected calls and its other errors per second."""
+    past = {work[name]: work for work in earlier}
+    for work in counts:
+        if work[name] in past:
+            _, errors, rejected, *_ = increase(work, past[work[name]])
+            yield safe_text(work[name]), rejected / seconds, max(0, errors - rejected) / seconds
+
+
+def _names(finding: Finding, service: str) -> bool:
+    """The server of a pool reports as ``name (Class)``."""
+    return finding.subject == service or finding.subject.startswith(f"{service} (")
+
+
+def _span(snapshot: Snapshot, earlier: Snapshot) -> float:
+    """The seconds between two snapshots, or 0 if their counts can't be compared, such as after a restart."""
+    seconds = tables.seconds_between(snapshot, earlier)
+    return seconds if 0.001 < seconds <= snapshot["up"] else 0.0
 
 
 def _merged(findings: Iterable[Finding]) -> Iterable[Finding]:
-    """A key or a schedule that has moved is reported by several nodes. The latest report names the node."""
+    """A key or a schedule that has moved is reported by several nodes. The latest report names the node.
+
+    A process belongs to its node, so processes of the same name keep their rows.
+    """
     merged: dict[object, Finding] = {}
     for each in sorted(findings, key=lambda each: each.quiet):
-        id = (each.what, each.kind, each.subject, each.method) if each.count or each.what in _LOSSES else object()
+        is_shared = each.what in _SHARED or bool(each.kind and each.count)
+        id = (each.what, each.kind, each.subject, each.method) if is_shared else object()
         if (later := merged.get(id)) is not None:
             ages = [age for age in (later.age, each.age) if age is not None]
             merged[id] = structs.replace(later, age=max(ages, default=None), count=later.count + each.count)
@@ -116,7 +202,9 @@ def _row(finding: Finding) -> Row:
     where = f"{finding.kind} {finding.subject}".strip() or "the node"
     age = "" if finding.age is None else time_text(max(0.0, finding.age))
     last = f" (last {time_text(finding.quiet)} ago)" if finding.quiet >= QUIET_S else ""
-    return finding.what, where, finding.method, finding.node, age, str(finding.count or ""), finding.detail + last
+    # A loss is about another node than its reporter, or about none.
+    node = finding.subject if finding.what in _LOST_NODES else "" if finding.what == "vanished" else finding.node
+    return finding.what, where, finding.method, node, age, str(finding.count or ""), finding.detail + last
 
 
 # --- load -------------------------------------------------------------------------------------------------------------
@@ -142,9 +230,9 @@ def follow(trends: Trends, now: Cluster, before: Cluster) -> Trends:
     for name, snapshot in now.seen.items():
         earlier = before.seen.get(name, {})
         past = {work["kind"]: work for work in earlier.get("work", ())}
-        seconds = tables.seconds_between(snapshot, earlier)
+        seconds = _span(snapshot, earlier)
         for work in snapshot["work"]:
-            if (old := past.get(work["kind"])) is not None and 0.001 < seconds <= snapshot["up"]:
+            if (old := past.get(work["kind"])) is not None and seconds:
                 spans.setdefault(safe_text(work["kind"]), []).append((seconds, increase(work, old)))
     return {kind: (*trends.get(kind, ())[1 - POINTS :], load_of(some)) for kind, some in spans.items()}
 

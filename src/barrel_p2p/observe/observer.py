@@ -20,7 +20,7 @@ from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.entities.admin.service import StateAdmin
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.membership.service import Membership
-from barrel_p2p.metrics.instruments import DROPPED, ENTITIES
+from barrel_p2p.metrics.instruments import DROPPED, ENTITIES, LONGEST_MAILBOX, MAILBOXES, PROCESSES
 from barrel_p2p.node.node import Node
 from barrel_p2p.node.program import PROGRAM
 from barrel_p2p.node.recent import RecentEvents
@@ -33,7 +33,10 @@ from barrel_p2p.process.reasons import OURS
 from barrel_p2p.process.stacks import waits_at
 from barrel_p2p.registry.state import Service, is_internal
 from barrel_p2p.replication.service import Replication
+from barrel_p2p.support.cuts import cut_name, cut_text
+from barrel_p2p.support.pace import Pace
 from barrel_p2p.support.shown import name_text, shown
+from barrel_p2p.support.slices import batched
 from barrel_p2p.support.version import __version__
 from barrel_p2p.term.types import Atom
 
@@ -44,6 +47,7 @@ DIRECTORY: Final = Atom("directory")
 MAX_PATH: Final = 16  # nodes that a request may pass; an overlay of a million nodes is half as wide
 HOP_SECONDS: Final = 2.0  # for each of them
 MAX_PROCESSES: Final = 50  # in a snapshot: first the user's, those with the longest mailboxes, then the busiest
+PROCESSES_PER_PIECE: Final = 500  # that are compared without a pause
 MAX_PEERS: Final = 1_000  # in a snapshot, as well as replicated states
 MAX_SERVICES: Final = 200  # in a directory: those whose names come first
 MAX_INSTANCES: Final = 5  # of a service
@@ -84,7 +88,7 @@ class Observer:
 
     async def snapshot(self, path: list[Any] | None = None) -> dict[Atom, Any]:
         """The present state of the node: its processes, peers and neighbours."""
-        return await self._pass_on(SNAPSHOT, path) if path else self._snapshot(without=current.get())
+        return await self._pass_on(SNAPSHOT, path) if path else await self._snapshot(without=current.get())
 
     async def directory(self, path: list[Any] | None = None) -> dict[Atom, Any]:
         """The cluster as the node knows it: the services, the living nodes, and recent events."""
@@ -92,9 +96,11 @@ class Observer:
 
     async def answer(self, function: Atom, path: list[Atom]) -> dict[Atom, Any]:
         """Answer the program of this node itself."""
+        if self._node._runtime.has_stopped:
+            raise NotConnected("it has stopped")
         if path:
             return await self._pass_on(function, path)
-        return self._snapshot() if function == SNAPSHOT else self._directory()
+        return await self._snapshot() if function == SNAPSHOT else self._directory()
 
     async def _pass_on(self, function: Atom, path: Any) -> dict[Atom, Any]:
         if not isinstance(path, list) or len(path) > MAX_PATH or not all(isinstance(name, Atom) for name in path):
@@ -116,25 +122,27 @@ class Observer:
             events=[(now - at, *event) for at, *event in self._node._service(RecentEvents)],
         )
 
-    def _snapshot(self, without: Process | None = None) -> dict[Atom, Any]:
+    async def _snapshot(self, without: Process | None = None) -> dict[Atom, Any]:
         node = self._node
         overlay = node._service(Overlay)
-        metrics = node.telemetry.metrics()
-        processes = node._runtime.processes
-        lengths = [process.queued for process in processes.values()]
-        others = (one for one in processes.values() if one is not without)
-        busiest = nlargest(MAX_PROCESSES, others, key=lambda one: (not _is_ours(one), one.queued, one.wakes))
+        pace = Pace()
+        top = await _top_processes([one for one in node._runtime.processes.values() if one is not without], pace)
+        metrics = await node.telemetry.metrics_in_steps(pace)
+        measured_at = time.monotonic()
         running = {kind: node.entities.running(kind) for (kind,) in metrics[ENTITIES.name].series}
+        await pace.give_way()
+        work = work_of(node, metrics, sorted(running)[:MAX_KINDS])[:MAX_KINDS]
+        await pace.give_way()
         schedules = sorted(node._service(RemindersService).runner.schedules(), key=_soonest)
         return _atoms(
             node=node.name,
             version=__version__,
             carrier=Atom(node.options.proto_dist),
-            seconds=time.monotonic(),
+            seconds=measured_at,
             up=time.monotonic() - node._service(RecentEvents).since,
-            processes=len(lengths),
-            waiting=sum(lengths),
-            longest=max(lengths, default=0),
+            processes=int(metrics[PROCESSES.name].value),
+            waiting=int(metrics[MAILBOXES.name].value),
+            longest=int(metrics[LONGEST_MAILBOX.name].value),
             lag_ms=node.telemetry.lag * 1000,
             active=node.active_view(),
             passive=node.passive_view(),
@@ -146,12 +154,12 @@ class Observer:
             replicas={Atom(name): size for name, size in islice(node._service(Replication).sizes.items(), MAX_PEERS)},
             entities={Atom(kind): len(keys) for kind, keys in running.items()},
             kinds=[self._kind(kind, running[kind]) for kind in sorted(running)[:MAX_KINDS]],
-            work=work_of(node, metrics, sorted(running)[:MAX_KINDS])[:MAX_KINDS],
+            work=work,
             services=services_of(node),
             problems=problems_of(node, metrics),
             schedules=[_schedule(schedule) for schedule in schedules[:MAX_SCHEDULES]],
             peers=[_peer(channel) for channel in islice(node._kernel.connections.channels.values(), MAX_PEERS)],
-            top=[_process(process) for process in busiest],
+            top=top,
         )
 
     def _kind(self, kind: str, keys: list[Any]) -> tuple[Atom, list[str], list[tuple[Atom, Atom, bool]]]:
@@ -163,6 +171,14 @@ class Observer:
         )
 
 
+async def _top_processes(processes: list[Process], pace: Pace) -> list[dict[Atom, Any]]:
+    top: list[Process] = []
+    for batch in batched(processes, PROCESSES_PER_PIECE):
+        await pace.give_way()
+        top = nlargest(MAX_PROCESSES, [*top, *batch], key=lambda one: (not _is_ours(one), one.queued, one.wakes))
+    return [_process(process) for process in top if process.runtime.find(process.pid) is process]
+
+
 def _soonest(schedule: ScheduleInfo) -> float:
     return math.inf if schedule.next_run is None else schedule.next_run.timestamp()
 
@@ -171,7 +187,9 @@ def _schedule(schedule: ScheduleInfo) -> dict[Atom, Any]:
     """``wait`` is by the clock of this node, because that of the observer may differ."""
     at = schedule.next_run
     known = {} if at is None else {"at": f"{at:%Y-%m-%d %H:%M:%S}", "wait": at.timestamp() - time.time()}
-    return _atoms(name=schedule.name[:MAX_TEXT], when=schedule.when[:MAX_TEXT], node=schedule.node, **known)
+    return _atoms(
+        name=cut_name(schedule.name, MAX_TEXT), when=cut_text(schedule.when, MAX_TEXT), node=schedule.node, **known
+    )
 
 
 def _service(name: Any, instances: list[Service]) -> tuple[str, int, list[Atom]]:
@@ -198,7 +216,7 @@ def _process(process: Process) -> dict[Atom, Any]:
     state = "suspended" if process.gates else "receiving" if process.waiter is not None else "working"
     return _atoms(
         pid=process.pid,
-        name=_called(process)[:MAX_TEXT],
+        name=cut_name(str(_called(process)), MAX_TEXT),
         mailbox=process.queued,
         wakes=process.wakes,
         state=Atom(state),
@@ -214,7 +232,7 @@ def _place_of(process: Process) -> str:
     if not places:
         return ""
     innermost = (own or places)[-1]
-    return os.path.basename(innermost)[:MAX_TEXT]
+    return cut_text(os.path.basename(innermost), MAX_TEXT)
 
 
 def _coroutine_of(process: Process) -> object:

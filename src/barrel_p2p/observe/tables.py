@@ -5,14 +5,18 @@ Rates are the differences between two snapshots of the same node.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import re
+from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from barrel_p2p.observe.crawl import CLIENT, Cluster, Snapshot
+from barrel_p2p.observe.crawl import Cluster, Snapshot
 from barrel_p2p.observe.observer import MAX_TEXT
+from barrel_p2p.support.cuts import cut_text
 from barrel_p2p.term.types import Atom
 
 _ORDER: Final = {"eager": 0, "lazy": 1, "active": 2, "on demand": 3, "visitor": 4}
+#: What controls a terminal, ends a line, reorders the text around it, or can't be encoded.
+_UNSAFE: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff\ufffe\uffff]")
 
 PEERS = ("PEER", "LINK", "RTT MS", "MSG/S OUT", "IN", "KIB/S OUT", "IN", "QUEUED", "")
 NODES = ("NODE", "UP", "PROCESSES", "MAILBOXES", "LAG MS", "VIEW", "PEERS", "MSG/S OUT", "IN")
@@ -55,9 +59,12 @@ def _link(peer: Any, snapshot: Snapshot, visitor: Atom | None) -> str:
     return "visitor" if name == visitor or peer["hidden"] else "on demand"
 
 
-def nodes(now: Cluster, before: Cluster) -> list[Row]:
-    rows = [_node(name, snapshot, before.seen.get(name, {}), now.visitor) for name, snapshot in now.seen.items()]
-    return rows + [(name, why if why == CLIENT else f"? {why}") for name, why in now.unseen.items()]
+def nodes(now: Cluster, before: Cluster, absent: Mapping[Atom, str]) -> list[Row]:
+    """The rows of ``NODES``. A node without numbers has a text instead. ``absent`` has those of lost nodes."""
+    texts = now.unseen | dict(absent)
+    seen = {name: snapshot for name, snapshot in now.seen.items() if name not in texts}
+    rows = [_node(name, snapshot, before.seen.get(name, {}), now.visitor) for name, snapshot in seen.items()]
+    return rows + list(texts.items())
 
 
 def _node(name: Atom, snapshot: Snapshot, earlier: Snapshot, visitor: Atom | None) -> Row:
@@ -91,14 +98,14 @@ def processes(looks: Iterable[tuple[Snapshot, Snapshot]], sort: str, *, ours: bo
             wakes = process["wakes"] - past.get(process["pid"], process["wakes"])
             rate = f"{wakes / seconds:.0f}" if seconds else "-"
             keys = {"name": (name,), "wakes": (-wakes, -mailbox), "mailbox": (-mailbox, -wakes)}
-            found.append((keys[sort], (str(process["pid"]), name[:40], str(mailbox), rate, _state(process))))
+            found.append((keys[sort], (str(process["pid"]), name, str(mailbox), rate, _state(process))))
     return [row for _, row in sorted(found, key=lambda one: one[0])]
 
 
 def _state(process: Snapshot) -> str:
     place = process.get("waits_at")
     if isinstance(place, str) and place:
-        return f"{process['state']} at {safe_text(place[:MAX_TEXT])}"
+        return f"{process['state']} at {safe_text(cut_text(place, MAX_TEXT))}"
     return str(process["state"])
 
 
@@ -175,4 +182,4 @@ def time_text(seconds: float) -> str:
 def safe_text(value: Any) -> str:
     """A text without characters that control a terminal: most of it comes from other nodes."""
     text = value.decode("utf-8", "replace") if isinstance(value, bytes) else str(value)
-    return "".join(letter if letter.isprintable() else "?" for letter in text)
+    return _UNSAFE.sub("?", text)

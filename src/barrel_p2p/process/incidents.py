@@ -8,6 +8,7 @@ from typing import Final, Literal
 from msgspec import Struct
 
 from barrel_p2p.support.bounded import put_newest
+from barrel_p2p.support.cuts import cut_name
 
 MAX_INCIDENTS: Final = 100  # more than a snapshot has room for
 MAX_SUBJECT: Final = 80  # characters
@@ -39,7 +40,7 @@ class Incidents:
     ) -> None:
         """``lasts_s``: how long the problem may go on without another occurrence."""
         now = self._clock()
-        subject = subject[:MAX_SUBJECT]
+        subject = cut_name(subject, MAX_SUBJECT)
         incident = self._incidents.get((what, subject, method))
         if incident is None or now > incident.until:
             incident = Incident(what, subject, detail, since=now, last=now, method=method)

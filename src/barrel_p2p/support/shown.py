@@ -13,6 +13,8 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from barrel_p2p.support.cuts import MAX_COMPARED, cut_name
+
 MAX_DEPTH: Final = 20  # levels that are shown
 MAX_BITS: Final = 2_000  # of an integer in decimal: Python can be configured to refuse more than 640 digits
 _TUPLE_REPR: Final[Any] = tuple.__repr__
@@ -52,11 +54,11 @@ def printable(text: str) -> str:
 
 
 def name_text(name: Any, limit: int) -> str:
-    """The name of a service or a process, cut after ``limit`` characters."""
+    """The name of a service or a process, in at most ``limit`` characters."""
     if not isinstance(name, (str, bytes)):
-        return shown(name, limit, bare_atoms=True)
-    text = name[: 4 * limit].decode("utf-8", "replace") if isinstance(name, bytes) else name
-    return encodable(text[:limit])
+        return cut_name(shown(name, MAX_COMPARED, bare_atoms=True), limit)
+    start = name[:MAX_COMPARED]
+    return cut_name(encodable(start.decode("utf-8", "replace") if isinstance(start, bytes) else start), limit)
 
 
 def shown(value: Any, limit: int = 500, *, bare_atoms: bool = False) -> str:

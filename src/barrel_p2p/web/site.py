@@ -22,8 +22,7 @@ from starlette.routing import Mount, Route, Router
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from barrel_p2p.errors import BarrelError
-from barrel_p2p.metrics import CONTENT_TYPE, prometheus_text
+from barrel_p2p.metrics.prometheus import CONTENT_TYPE, prometheus_text_in_steps
 from barrel_p2p.net.discovery.lookup import is_ip
 from barrel_p2p.node.node import Node
 from barrel_p2p.observe.crawl import Source
@@ -78,12 +77,9 @@ def _of_the_page(source: Source) -> list[Route | Mount]:
     template = templates.get_template("page.html")  # now, because an upgrade may replace the file
 
     async def page(request: Request) -> Response:
-        try:
-            look = await watch.look()
-        except BarrelError as error:
-            return PlainTextResponse(f"{source.target} does not answer: {error}\n", 503)
-        shown = view(look, source.target, request.query_params.get("node"))
-        return HTMLResponse(template.render(shown))
+        report = await watch.report()
+        shown = view(report, source.target, request.query_params.get("node"))
+        return HTMLResponse(template.render(shown), 503 if report.failure else 200)  # This page recovers too.
 
     return [
         Route("/", page),
@@ -105,7 +101,7 @@ def _of_the_node(node: Node) -> list[Route]:
         return PlainTextResponse(f"{text}\n", 503)
 
     async def metrics(request: Request) -> Response:
-        return Response(prometheus_text(node), headers={"Content-Type": CONTENT_TYPE})
+        return Response(await prometheus_text_in_steps(node), headers={"Content-Type": CONTENT_TYPE})
 
     return [Route("/healthz", healthz), Route("/readyz", readyz), Route("/metrics", metrics)]
 

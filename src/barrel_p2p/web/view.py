@@ -14,9 +14,14 @@ from barrel_p2p.observe.crawl import Snapshot
 from barrel_p2p.observe.health import LATE_MS, LONG
 from barrel_p2p.observe.overlay import STYLES
 from barrel_p2p.observe.tables import node_rate, safe_text, time_text
+from barrel_p2p.support.cuts import cut_name
+from barrel_p2p.term.node_name import MAX_NAME
 from barrel_p2p.term.types import Atom
-from barrel_p2p.web.watch import Look
+from barrel_p2p.web.watch import Look, Report
 
+STALE_S: Final = 10.0  # the age from which data says nothing about the present
+UNKNOWN: Final = health.Verdict("unknown", "The present state is unknown.")
+MAX_NODE_NAME: Final = 26  # characters in a table. A phone has room for so many beside the numbers.
 MAX_PROCESSES: Final = 12  # in the table of the cluster
 MAX_ROWS: Final = 200  # in the tables of problems, entities, maps and hosts
 MAX_LABELS: Final = 40  # nodes: the names of more would cover each other, so they show under the pointer
@@ -32,45 +37,62 @@ EVENTS: Final = {
 }
 
 
-def view(look: Look, target: Atom, selected: str | None) -> dict[str, Any]:
-    """The variables of the template.
+def view(report: Report, target: Atom, selected: str | None) -> dict[str, Any]:
+    """The variables of the template. Without a look, the template finds most of them undefined, and shows nothing.
 
     Args:
         selected: The name of the node whose details are shown.
     """
+    is_stale = bool(report.failure) or report.age > STALE_S
+    shown = {
+        "target": target,
+        "stale_s": STALE_S,
+        "is_stale": is_stale,
+        "unknown": UNKNOWN.text,
+        "failure": safe_text(report.failure),
+        "age": "" if report.look is None else f"{report.age:.1f}",
+        "figure": [],
+    }
+    if report.look is not None:
+        absent = health.lost_nodes(report.look.now) | ({target: "it does not answer"} if report.failure else {})
+        shown |= _of_look(report.look, absent, selected)
+    return shown | {"verdict": UNKNOWN} if is_stale else shown
+
+
+def _of_look(look: Look, absent: Mapping[Atom, str], selected: str | None) -> dict[str, Any]:
     now, before = look.now, look.before
     looks = [(snapshot, before.seen.get(name, {})) for name, snapshot in now.seen.items()]
-    name = Atom(selected) if selected else None
-    states = {node: _state(look, node) for node in (*now.seen, *now.unseen)}
-    problems = health.problems(now)
+    name = Atom(selected[:MAX_NAME]) if selected else None
+    states = {node: _state(look, node) for node in (*now.seen, *now.unseen)} | dict.fromkeys(absent, "lost")
+    problems = health.problems(now, before)
     return {
-        "target": target,
         "problems": problems[:MAX_ROWS],
-        "problem_count": len(problems),
-        "all_clear": health.all_clear(now),
+        "more_problems": len(problems[MAX_ROWS:]),
+        "verdict": health.verdict(now, before, problems),
         "kinds": list(_kinds(look)),
         "busiest": health.busiest(now),
         "tiles": list(_tiles(look, looks)),
-        "nodes": sorted(tables.nodes(now, before), key=partial(_late_first, states)),
+        "nodes": sorted(tables.nodes(now, before, absent), key=partial(_late_first, states)),
         "states": states,
         "processes": list(_backlogs(looks)),
         "node_of": lambda pid: pid[1:].rsplit(".", 2)[0],  # <node.id.serial>
         "services": services.rows(now, before),
-        "more_services": look.directory["service_count"] - len(look.directory["services"]),
+        "more_services": max(0, look.directory["service_count"] - len(look.directory["services"])),
         "maps": list(_maps(look))[:MAX_ROWS],
         "hosts": list(_hosts(look).items())[:MAX_ROWS],
         "schedules": tables.schedules(now),
         "short": _shortener(look),
+        "with_host": _shortener(look, keeps_hosts=True),
         "events": list(_events(look)),
         "selected": name,
-        "detail": None if name is None else _detail(look, name),
-        "figure": [*_links(look), _nodes(look, name)],
+        "detail": None if name is None else {"why": absent[name]} if name in absent else _detail(look, name),
+        "figure": [*_links(look), _nodes(look, states, name)],
     }
 
 
 def _late_first(states: Mapping[Atom, str], row: tables.Row) -> tuple[bool, str]:
     name, *_ = row
-    return states[Atom(name)] != "late", name
+    return states[Atom(name)] not in ("late", "lost"), name
 
 
 def _backlogs(looks: Iterable[tuple[Snapshot, Snapshot]]) -> Iterator[tables.Row]:
@@ -81,10 +103,19 @@ def _backlogs(looks: Iterable[tuple[Snapshot, Snapshot]]) -> Iterator[tables.Row
             yield row
 
 
-def _shortener(look: Look) -> Callable[[str], str]:
-    """A function that leaves out the host of a node, unless two nodes differ only by their hosts."""
+def _shortener(look: Look, *, keeps_hosts: bool = False, limit: int = MAX_NODE_NAME) -> Callable[[str], str]:
+    """A function that gives each node a short name of its own. It leaves out the host, unless only that differs."""
     count = Counter(name.partition("@")[0] for name in look.places)
-    return lambda name: alive if count[alive := name.partition("@")[0]] < 2 else name
+    owners: dict[str, str] = {}
+
+    def short(name: str) -> str:
+        alive = name.partition("@")[0]
+        wanted = name if count[alive] > 1 or (keeps_hosts and len(name) <= limit) else alive
+        if len(wanted) > limit:
+            wanted = f"{wanted[: limit - 7]}…{wanted[-6:]}"  # The names of pods differ only at their end.
+        return wanted if owners.setdefault(wanted, name) == name else cut_name(name, limit)
+
+    return short
 
 
 def _tiles(look: Look, looks: list[tuple[Snapshot, Snapshot]]) -> Iterator[tuple[str, str, str, bool]]:
@@ -192,27 +223,22 @@ def _links(look: Look) -> Iterator[dict[str, Any]]:
             yield {"kind": kind, "width": style.width, "dash": style.dashes.replace(" ", ","), "x": xs, "y": ys}
 
 
-def _nodes(look: Look, selected: Atom | None) -> dict[str, Any]:
+def _nodes(look: Look, states: Mapping[Atom, str], selected: Atom | None) -> dict[str, Any]:
     names = list(look.places)
     rates = {name: node_rate(one, look.before.seen.get(name, {}), "sent") or 0.0 for name, one in look.now.seen.items()}
     top = max(rates.values(), default=0.0) or 1.0
-    short = _shortener(look)
+    short = _shortener(look, limit=MAX_LABEL)
     return {
         "kind": "nodes",
         "x": [look.places[name][0] for name in names],
         "y": [look.places[name][1] for name in names],
         "names": names,
-        "labels": [escape(_label(short(name))) for name in names] if len(names) <= MAX_LABELS else [],
-        "sides": [_side(look.places[name][0], _label(short(name))) for name in names],
+        "labels": [escape(short(name)) for name in names] if len(names) <= MAX_LABELS else [],
+        "sides": [_side(look.places[name][0], short(name)) for name in names],
         "tips": [f"<b>{escape(name)}</b><br>{escape(_tip(look, Atom(name), rates))}" for name in names],
         "sizes": [(rates.get(Atom(name), 0.0) / top) ** 0.5 for name in names],  # the area tells the rate
-        "states": ["selected" if name == selected else _state(look, Atom(name)) for name in names],
+        "states": ["selected" if name == selected else states[Atom(name)] for name in names],
     }
-
-
-def _label(name: str) -> str:
-    """Names often differ only at their end, as those of pods do."""
-    return name if len(name) <= MAX_LABEL else f"{name[: MAX_LABEL - 7]}…{name[-6:]}"
 
 
 def _side(x: float, label: str) -> str:

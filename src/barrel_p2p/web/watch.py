@@ -7,15 +7,19 @@ from typing import Final
 
 from msgspec import Struct
 
+from barrel_p2p.errors import BarrelError
 from barrel_p2p.observe.crawl import Cluster, Snapshot, Source, consult, crawl
 from barrel_p2p.observe.health import Trends, follow
 from barrel_p2p.observe.overlay import STYLES, Point, layout, links_of
+from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.types import Atom
 
 MAX_NODES: Final = 100  # that are asked in one look; more names would not be readable
 PAUSE_S: Final = 2.0  # between two looks, as in ``barrel top``
 FIRST_PAUSE_S: Final = 0.5  # after the first look, because rates need two
 SHARE: Final = 5  # The minimum pause, as a multiple of the last poll's duration. It spares a slow cluster.
+MAX_PAUSE_S: Final = 4.0  # A look that has waited for a hung node must not make the next data stale.
+WAIT_S: Final = 2.5  # of a browser for a new look. It then gets the last one, well before it gives up itself.
 OLD_S: Final = 30.0  # rates since an older look would say nothing about the present
 
 
@@ -38,32 +42,64 @@ class Look(Struct, frozen=True):
     trends: Trends
 
 
+class Report(Struct, frozen=True):
+    """What a browser gets.
+
+    Attributes:
+        look: The last look that has succeeded, if any has.
+        age: Its age in seconds.
+        failure: Why the latest attempt has failed. Empty if it has succeeded.
+    """
+
+    look: Look | None
+    age: float
+    failure: str
+
+
 class Watch:
     def __init__(self, source: Source) -> None:
         self._source = source
-        self._busy = asyncio.Lock()
+        self._looking: asyncio.Task[None] | None = None  # It outlives a browser that gives up.
         self._last: Look | None = None
         self._at = 0.0
-        self._pause = 0.0
+        self._failure = ""
+        self._due = 0.0
 
-    async def look(self) -> Look:
-        """The last look, or a new one if that is too old. Raises BarrelError if the target doesn't answer."""
+    async def report(self) -> Report:
+        """Report the last look. If a new one is due, wait a short time for that."""
         time = asyncio.get_running_loop().time
-        async with self._busy:
-            began = time()
-            age = began - self._at
-            if self._last is not None and age < self._pause:
-                return self._last
-            before = self._last if age < OLD_S else None
-            now, directory = await asyncio.gather(crawl(self._source, MAX_NODES), consult(self._source))
-            now.services = directory["services"]
-            self._at = time()
-            self._pause = max(PAUSE_S if before is not None else FIRST_PAUSE_S, SHARE * (self._at - began))
-            links = links_of(now)
-            places = await _places(now, links, self._last)
-            earlier, trends = (Cluster(None), {}) if before is None else (before.now, before.trends)
-            self._last = Look(now, earlier, directory, links, places, follow(trends, now, earlier))
-            return self._last
+        if (self._looking is None or self._looking.done()) and (self._failure or time() >= self._due):
+            self._looking = start_task(self._try_to_look())
+        if (looking := self._looking) is not None and not looking.done():
+            has_news = self._last is not None or self._failure
+            await asyncio.wait([looking], timeout=WAIT_S if has_news else None)
+            if looking.done():
+                looking.result()
+        return Report(self._last, time() - self._at, self._failure)
+
+    async def _try_to_look(self) -> None:
+        try:
+            await self._look()
+        except BarrelError as error:
+            self._failure = f"{self._source.target} does not answer: {error}"
+        else:
+            self._failure = ""
+
+    async def _look(self) -> None:
+        time = asyncio.get_running_loop().time
+        began = time()
+        before = self._last if began - self._at < OLD_S else None
+        now = await crawl(self._source, MAX_NODES)
+        directory = await consult(self._source)
+        now.services, now.members = directory["services"], directory["members"]
+        ended = time()
+        links = links_of(now)
+        places = await _places(now, links, self._last)
+        earlier, trends = (Cluster(None), {}) if before is None else (before.now, before.trends)
+        self._last = Look(now, earlier, directory, links, places, follow(trends, now, earlier))
+        self._at = ended
+        pause = max(PAUSE_S if before is not None else FIRST_PAUSE_S, SHARE * (ended - began))
+        self._due = ended + min(pause, MAX_PAUSE_S)
 
 
 async def _places(now: Cluster, links: dict[tuple[Atom, Atom], str], before: Look | None) -> dict[str, Point]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import re
 import signal
 import subprocess
@@ -29,8 +30,11 @@ from barrel_p2p import (
 from barrel_p2p.cli.top_view import View
 from barrel_p2p.node.recent import RecentEvents
 from barrel_p2p.observe.crawl import Source, crawl
+from barrel_p2p.observe.observer import PROCESSES_PER_PIECE
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.current import current_process
+from barrel_p2p.process.process import Process
+from barrel_p2p.support import pace
 from barrel_p2p.testing.local import COOKIE, LocalCluster
 from barrel_p2p.web import app
 from barrel_p2p.web.extra import make_app
@@ -143,6 +147,25 @@ async def test_recent_events_tell_who_came_and_went_and_why(cluster: Cluster) ->
     page = (await get(app(alice, token=TOKEN), PAGE)).text
     for text in ("</a> is gone", "</a> lost the service <b>prices</b>: ValueError: no apples", "</a> joined"):
         assert text in page, text
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("path", ["/metrics", PAGE])
+async def test_other_tasks_run_while_a_node_reports(alice: Node, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
+    """The clock says that each piece of work takes a second."""
+    count, seen = 3 * PROCESSES_PER_PIECE, []
+    for _ in range(count):
+        spawn(receive, node=alice)
+    site = app(alice, token=TOKEN)
+    queued = Process.queued.fget
+    monkeypatch.setattr(Process, "queued", property(lambda process: seen.append("m") or queued(process)))
+    monkeypatch.setattr(pace, "precise_clock", lambda loop: itertools.count().__next__)
+    report = asyncio.ensure_future(get(site, path))
+    while not report.done():
+        seen.append(" ")
+        await asyncio.sleep(0)
+    assert report.result().status == 200 and seen.count("m") >= 2 * count
+    assert max(map(len, "".join(seen).split())) < 1.2 * count, "a step looks at each process at most once"
 
 
 async def test_a_node_that_does_not_run_is_not_ready(tmp_path: Path) -> None:
@@ -364,8 +387,14 @@ def test_clicks_show_the_details_of_nodes(shell: Shell) -> None:
         page.wait_for_function(NAMES_ARE_INSIDE)
         assert not complaints
 
+        for program, why in ((command, "server does not answer"), (shell.nodes[0], f"{BOB} does not answer")):
+            program.send_signal(signal.SIGSTOP)
+            expect(page.locator("#why")).to_contain_text(why)
+            program.send_signal(signal.SIGCONT)
+            expect(page.locator("#state")).to_have_text("live")
+
         shell.nodes.remove(command)
         command.send_signal(signal.SIGINT)
         assert command.wait(10) == 130
-        expect(page.locator("#state")).to_have_text("no connection")
+        expect(page.locator("#state")).to_have_text("contact lost")
         window.close()

@@ -1,5 +1,7 @@
 """What the page and ``barrel top`` make of the problems and the counts that nodes report."""
 
+import pytest
+
 from barrel_p2p.cli.top_view import View
 from barrel_p2p.observe import health
 from barrel_p2p.observe.crawl import Cluster
@@ -53,8 +55,47 @@ def test_a_key_that_has_moved_is_one_problem():
 
 
 def test_a_node_that_reports_nothing_is_not_called_well():
-    assert health.all_clear(cluster(snapshot(A, problems=[]), unseen={B: "a client"})) == "Nothing is wrong."
-    assert "2 nodes" in health.all_clear(cluster(snapshot(A), unseen=dict.fromkeys((B, C), "not observable")))
+    before = cluster(snapshot(A, seconds=98.0))
+    now = cluster(snapshot(A), unseen={B: "a client"})
+    assert health.verdict(now, before, []) == health.Verdict("well", "Nothing is wrong.")
+    assert health.verdict(now, cluster(), []).tone == "unknown", "the first look has no rates"
+    now.members = 5
+    assert "3 nodes are not shown" in health.verdict(now, before, []).text
+    now = cluster(snapshot(A), unseen=dict.fromkeys((B, C), "not observable"))
+    assert "2 nodes are not observable" in health.verdict(now, before, []).text
+
+
+def service(errors, rejected):
+    return [work(100, errors, 1.0, 100, 0)[0] | {"name": "pool", "rejected": rejected, "mailbox": 0, "busy_seconds": 0}]
+
+
+@pytest.mark.parametrize(
+    ("fault", "what"),
+    [
+        ({"services": service(9, 9)}, "overloaded"),
+        ({"services": service(9, 0)}, "calls fail"),
+        ({"work": work(100, 9, 1.0, 100, 0)}, "calls fail"),
+        ({"work": [work(100, 9, 1.0, 100, 0)[0] | {"rejected": 9}]}, "overloaded"),
+        ({"longest": health.LONG}, "long mailbox"),
+        ({"lag_ms": health.LATE_MS}, "slow loop"),
+        ({"dropped": 1}, "bad data"),
+    ],
+)
+def test_each_number_that_shows_a_fault_is_a_problem(fault, what):
+    calm = {"services": service(0, 0), "work": work(100, 0, 1.0, 100, 0)}
+    before, now = cluster(snapshot(A, seconds=98.0, **calm)), cluster(snapshot(A, **calm | fault))
+    assert [row[0] for row in health.problems(now, before)] == [what]
+    text = View(A).frame(now, before, "")
+    assert "\n1 problem\n" in text and "Nothing is wrong" not in text
+
+
+def test_top_cuts_long_names_with_a_mark_and_keeps_their_numbers_in_view():
+    names = [f"{'名' * 60}{end}" for end in "ab"]
+    services = [service(0, 0)[0] | {"name": name, "mailbox": 77} for name in names]
+    now = cluster(snapshot(A, services=services))
+    rows = [line for line in View(A, width=100).frame(now, now, "").splitlines() if "名" in line]
+    assert len(set(rows)) == 2
+    assert all("…" in row and row.endswith(" 77") and len(row) + row.count("名") <= 100 for row in rows)
 
 
 def test_loads_add_up_over_nodes_but_not_over_a_restart():

@@ -1,0 +1,255 @@
+"""The dashboard tells an operator the truth, in a real browser: when it is cut off, and when the cluster is sick."""
+
+import asyncio
+import re
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+
+from barrel_p2p import (
+    Atom,
+    CallError,
+    Entity,
+    GenServer,
+    Node,
+    call,
+    client,
+    export_observer,
+    method,
+    via,
+    web,
+)
+from barrel_p2p.web import watch
+from harness import needs
+from harness.cluster import COOKIE
+from harness.waiting import until
+from harness.web.asgi import PAGE, TOKEN
+from harness.web.proxy import Proxy
+
+pytestmark = pytest.mark.slow
+
+POOL = via("pool", "work")
+PHONE = {"width": 360, "height": 700}
+PERSIAN = "می\u200cخواهم"
+FAMILY = "👨\u200d👩\u200d👧"
+
+
+class Worker(GenServer):
+    async def handle_call(self, request, from_):
+        await asyncio.sleep(request)
+
+
+class Account(Entity):
+    kind = "account"
+
+    async def init(self, key):
+        pass
+
+    @method
+    async def bill(self, why: str = "no card") -> None:
+        raise ValueError(why)
+
+
+async def bill(node, key, *why):
+    with pytest.raises(CallError):
+        await Account.ref(key, node, timeout=60).bill(*why)
+
+
+def expect(locator):
+    from playwright.async_api import expect
+
+    expect.set_options(timeout=60_000)
+    return expect(locator)
+
+
+@asynccontextmanager
+async def dashboard(node, **options):
+    """A browser that shows the page of a node, and the proxy between them. The page's clock can be advanced."""
+    chromium = needs.program("chromium")
+    import uvicorn
+    from playwright.async_api import async_playwright
+
+    server = uvicorn.Server(uvicorn.Config(web.app(node, token=TOKEN), port=0, log_config=None, ws="none"))
+    serving = asyncio.create_task(server.serve())
+    await until(lambda: server.started)
+    try:
+        async with async_playwright() as driver:
+            flags = ["--disable-background-networking", "--disable-gpu"]
+            browser = await driver.chromium.launch(executable_path=chromium, args=flags)
+            page = await browser.new_page(reduced_motion="reduce", **options)
+            page.set_default_timeout(60_000)
+            errors = []
+            page.on("pageerror", lambda error: errors.append(error))
+            await page.route("**/plotly.min.js", lambda route: route.abort())  # It is large, and nothing needs it.
+            await page.clock.install()
+            with Proxy(f"http://127.0.0.1:{server.servers[0].sockets[0].getsockname()[1]}") as proxy:
+                await page.goto(proxy.url + PAGE, wait_until="domcontentloaded")
+                yield page, proxy
+                await browser.close()
+            assert not errors
+    finally:
+        server.should_exit = True
+        await serving
+
+
+@pytest.fixture(autouse=True)
+def fresh_looks(monkeypatch):
+    monkeypatch.setattr(watch, "MAX_PAUSE_S", 0.1)
+
+
+async def is_in_view(locator):
+    await expect(locator).to_be_in_viewport(ratio=1)
+
+
+async def test_a_hung_request_and_an_error_page_are_lost_contact_until_the_server_answers(alice):
+    async with dashboard(alice) as (page, proxy):
+        state, verdict = page.locator("#state"), page.locator("#verdict")
+        await expect(verdict).to_have_text("Nothing is wrong.")
+        proxy.hang()
+        await page.clock.run_for(9_000)
+        assert await state.inner_text() != "live"
+        await expect(state).to_have_text("contact lost")
+        await expect(verdict).to_have_text("The present state is unknown.")
+        proxy.fail()
+        await page.clock.run_for(9_000)
+        await expect(page.locator("#why")).to_contain_text(re.compile(r"stale: it is \d+s old. Status 502"))
+        assert "words of the proxy" not in await page.content()
+        proxy.heal()
+        await expect(state).to_have_text("live")
+        await expect(verdict).to_have_text("Nothing is wrong.")
+        await expect(page.locator("#why")).to_be_hidden()
+
+
+async def test_the_data_of_a_stopped_node_is_stale_wherever_the_reader_is(cluster):
+    node = Node("alice@127.0.0.1", **cluster.options("alice"))
+    async with dashboard(node, viewport=PHONE) as (page, _):
+        why = page.locator("#why")
+        await expect(why).to_contain_text("There is no data yet. alice@127.0.0.1 does not answer")
+        async with node:
+            await expect(page.locator("#verdict")).to_have_text("Nothing is wrong.")
+        for _ in range(2):
+            await expect(why).to_contain_text(re.compile(r"stale: it is \d+s old. alice@127.0.0.1 does not answer"))
+            await expect(page.locator("#verdict")).to_have_text("The present state is unknown.")
+            await expect(page.locator("#nodes tbody tr")).to_have_text([re.compile("it does not answer")])
+            assert await page.evaluate("scrollTo(0, 10000), scrollY") > 200
+            await is_in_view(why)
+            await page.reload(wait_until="domcontentloaded")
+        async with node:
+            await expect(page.locator("#state")).to_have_text("live")
+
+
+async def test_a_pool_that_drops_calls_is_a_problem_and_each_failing_instance_has_its_row(cluster):
+    nodes = first, *_ = await cluster.neighbours("one", "two", "three")
+    for node in nodes:
+        export_observer(node)
+        await Worker.start(name=POOL, node=node)
+    contact = {"contact_nodes": [first.name], "peers": {node.name: node.listen_address for node in nodes}}
+
+    async def keep_calling(seconds, timeout):
+        while True:
+            with suppress(CallError):
+                await call(POOL, seconds, timeout, node=caller)
+
+    async with dashboard(first) as (page, _), client(cookie=COOKIE, **contact) as caller:
+        await until(lambda: len(caller.registry.lookup("work")) == 3)
+        callers = [asyncio.create_task(keep_calling(0.1, 0.3)) for _ in range(30)]
+        row = page.locator("#problems tr:has(.overloaded)").first
+        await expect(row).to_contain_text(re.compile(r"work.*calls per second are dropped"))
+        for task in callers:
+            task.cancel()
+        await asyncio.wait(callers)
+        for count, node in enumerate(nodes, 1):
+            (instance,) = (one for one in first.registry.lookup("work") if one.node == node.name)
+            for _ in range(count):
+                with pytest.raises(CallError):
+                    await call(instance.pid, "no number", 60, node=first)
+        rows = page.locator("#problems tr:has(.crashing)")
+        await expect(rows).to_have_count(3)
+        for count, name in enumerate(("one", "two", "three"), 1):
+            await expect(rows.filter(has=page.get_by_role("link", name=name)).locator(".times")).to_have_text(
+                str(count)
+            )
+
+
+@pytest.mark.usefixtures("closed_ports")
+async def test_a_killed_node_that_hosts_nothing_is_silent_and_then_dead(cluster):
+    alice = await cluster.node("alice")
+    async with dashboard(alice) as (page, _):
+        idle = await cluster.member("idle", contact_nodes=[alice.name])
+        await until(lambda: idle.name in alice.members())
+        await idle.kill()
+        for what in ("silent", "dead"):
+            link = page.locator(f"#problems tr:has(.{what})").get_by_role("link")
+            await expect(link).to_have_attribute("title", idle.name)
+            await expect(page.locator("#nodes .lost")).to_contain_text(f"{idle.name}{what}")
+
+
+async def test_a_key_that_keeps_failing_comes_before_hundreds_that_have_failed_once(alice):
+    alice.entities.register(Account)
+    await asyncio.gather(*(bill(alice, key) for key in range(300)))
+    for _ in range(2):
+        await bill(alice, "again")
+    async with dashboard(alice) as (page, _):
+        await expect(page.locator("#verdict h2")).to_have_text(re.compile(r"^\d+ problems and more$"))
+        await expect(page.locator("#problems tr:has(.crashing) .where").first).to_have_text("account 'again'")
+
+
+async def test_the_focus_and_a_selection_outlive_refreshes(alice):
+    alice.entities.register(Account)
+    await bill(alice, "ann", "first error")
+    await bill(alice, "ben")
+    async with dashboard(alice) as (page, _):
+        rows = page.locator("#problems tr:has(.crashing)")
+        ann, ben = rows.filter(has_text="'ann'"), rows.filter(has_text="'ben'")
+
+        async def overtake(key, row, times):
+            for _ in range(times):
+                await bill(alice, key, "later error")
+            await expect(rows.first).to_contain_text(key)
+            await expect(row.locator(".times")).to_have_text(str(times + 1))
+
+        await ben.get_by_role("link").focus()
+        await overtake("ben", ben, 1)
+        await expect(ben.get_by_role("link")).to_be_focused()
+
+        await page.keyboard.press("Enter")
+        await expect(page.locator("#detail h2")).to_have_text(alice.name)
+        await expect(page.locator("#detail")).to_be_focused()
+        await page.keyboard.press("Escape")
+        await expect(page.locator("#detail h2")).to_have_text("Recent events")
+        await expect(ben.get_by_role("link")).to_be_focused()
+
+        await ann.locator(".detail").click(click_count=3)
+        selected = await page.evaluate("String(getSelection())")
+        assert "first error" in selected
+        await overtake("ann", ann, 3)
+        assert await page.evaluate("String(getSelection())") == selected
+        await page.locator("#verdict").click()
+        await expect(ann).to_contain_text("later error")
+
+
+async def test_a_phone_shows_names_as_they_are_and_keeps_the_numbers_in_view(cluster):
+    alice = await cluster.node("alice")
+    alice.entities.register(Account)
+    names = [PERSIAN, FAMILY, *(f"{'n' * size}-{end}" for size in (45, 200) for end in "ab")]
+    for name in names:
+        await bill(alice, name, name)
+        await Worker.start(name=Atom(name), node=alice)
+        alice.registry.register(name, await Worker.start(node=alice))
+    contact = {"contact_nodes": [alice.name], "peers": {alice.name: alice.listen_address}}
+    async with client(cookie=COOKIE, **contact) as visitor, dashboard(alice, viewport=PHONE) as (page, _):
+        link = page.locator(f"#nodes a[title='{visitor.name}']")
+        await expect(link).to_contain_text("…")
+        await page.locator("#nodes").get_by_text(alice.name).click()
+        await expect(page.locator("#detail h2")).to_have_text(alice.name)
+        for cells in ("#problems tr:has(.crashing) .where", "#services td:first-child", "#detail td.text[title]"):
+            texts = [text for text in await page.locator(cells).all_inner_texts() if re.search("nnn|[^ -~]", text)]
+            assert len(set(texts)) == len(names), texts
+            assert all(any(name in text for text in texts) for name in names[:4]), texts
+            assert sum("…" in text for text in texts) == 2, texts
+        await expect(page.locator("#problems")).to_contain_text(f"ValueError('{PERSIAN}')")
+        too_wide = """[...document.querySelectorAll("html, .scroll, #detail")]
+            .filter((part) => part.scrollWidth > part.clientWidth).map((part) => part.id)"""
+        assert await page.evaluate(too_wide) == []
+        await link.click()
+        await expect(page.locator("#detail h2")).to_have_text(visitor.name)
