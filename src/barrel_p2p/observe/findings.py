@@ -26,6 +26,7 @@ from barrel_p2p.registry.service import RegistryService, name_key
 from barrel_p2p.servers.stuck import stack_of
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.support.cuts import MAX_COMPARED, cut_name, cut_text
+from barrel_p2p.support.pace import Pace
 from barrel_p2p.support.shown import shown
 from barrel_p2p.term.types import Atom
 
@@ -174,7 +175,7 @@ def _of_reminders(node: Node) -> Iterator[Finding]:
         yield Finding(what, name, each.detail, "", subject, "", now - each.since, now - each.last, each.count)
 
 
-def work_of(node: Node, metrics: Mapping[str, Metric], kinds: list[str]) -> list[dict[Atom, Any]]:
+async def work_of(node: Node, metrics: Mapping[str, Metric], kinds: list[str], pace: Pace) -> list[dict[Atom, Any]]:
     """The counts of each kind since the node's start, and its busiest keys with their messages a second."""
     calls: Counter[str] = Counter()
     errors: Counter[str] = Counter()
@@ -190,7 +191,7 @@ def work_of(node: Node, metrics: Mapping[str, Metric], kinds: list[str]) -> list
         if kind in durations and isinstance(distribution, Distribution):
             durations[kind].append(distribution)
     hosts = node._service(EntitiesService).hosts
-    busiest = {kind: hosts[kind].busiest() for kind in kinds if kind in hosts}
+    busiest = {kind: await hosts[kind].busiest(pace) for kind in kinds if kind in hosts}
     return [
         {
             Atom("kind"): Atom(kind),

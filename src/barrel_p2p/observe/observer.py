@@ -34,7 +34,7 @@ from barrel_p2p.process.stacks import waits_at
 from barrel_p2p.registry.state import Service, is_internal
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.cuts import cut_name, cut_text
-from barrel_p2p.support.pace import Pace
+from barrel_p2p.support.pace import PROCESSES_PER_PIECE, Pace
 from barrel_p2p.support.shown import name_text, shown
 from barrel_p2p.support.slices import batched
 from barrel_p2p.support.version import __version__
@@ -47,7 +47,6 @@ DIRECTORY: Final = Atom("directory")
 MAX_PATH: Final = 16  # nodes that a request may pass; an overlay of a million nodes is half as wide
 HOP_SECONDS: Final = 2.0  # for each of them
 MAX_PROCESSES: Final = 50  # in a snapshot: first the user's, those with the longest mailboxes, then the busiest
-PROCESSES_PER_PIECE: Final = 500  # that are compared without a pause
 MAX_PEERS: Final = 1_000  # in a snapshot, as well as replicated states
 MAX_SERVICES: Final = 200  # in a directory: those whose names come first
 MAX_INSTANCES: Final = 5  # of a service
@@ -131,7 +130,7 @@ class Observer:
         measured_at = time.monotonic()
         running = {kind: node.entities.running(kind) for (kind,) in metrics[ENTITIES.name].series}
         await pace.give_way()
-        work = work_of(node, metrics, sorted(running)[:MAX_KINDS])[:MAX_KINDS]
+        work = await work_of(node, metrics, sorted(running)[:MAX_KINDS], pace)
         await pace.give_way()
         schedules = sorted(node._service(RemindersService).runner.schedules(), key=_soonest)
         return _atoms(
@@ -154,7 +153,7 @@ class Observer:
             replicas={Atom(name): size for name, size in islice(node._service(Replication).sizes.items(), MAX_PEERS)},
             entities={Atom(kind): len(keys) for kind, keys in running.items()},
             kinds=[self._kind(kind, running[kind]) for kind in sorted(running)[:MAX_KINDS]],
-            work=work,
+            work=work[:MAX_KINDS],
             services=services_of(node),
             problems=problems_of(node, metrics),
             schedules=[_schedule(schedule) for schedule in schedules[:MAX_SCHEDULES]],

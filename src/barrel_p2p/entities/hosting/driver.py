@@ -46,6 +46,7 @@ from barrel_p2p.servers.server_loop import StartFailure
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.machine import Driver
+from barrel_p2p.support.pace import Pace
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.support.waiting import wait_until
@@ -356,9 +357,10 @@ class HostDriver(Driver):
             *((self, key) for key in self.machine.keys_in_transit()),
         ]
 
-    def busiest(self) -> list[tuple[Key, float]]:
+    async def busiest(self, pace: Pace) -> list[tuple[Key, float]]:
         """The keys with the most messages a second."""
-        return self.health.busiest((entity.activity, entity.process.taken) for entity in self._entities.values())
+        entities = list(self._entities.values())
+        return await self.health.busiest(((entity.activity, entity.process.taken) for entity in entities), pace)
 
     def _pass_on(self, key: Key, message: Any) -> None:
         if is_for_successor(message):

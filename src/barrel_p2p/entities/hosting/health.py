@@ -34,8 +34,10 @@ from barrel_p2p.servers.results import CALLER_LEFT, Stop
 from barrel_p2p.servers.server_loop import ServerLoop
 from barrel_p2p.servers.stuck import StuckWatch, stack_of
 from barrel_p2p.support.clock import precise_clock
+from barrel_p2p.support.pace import PROCESSES_PER_PIECE, Pace
 from barrel_p2p.support.reason_text import message_text, reason_text, request_text
 from barrel_p2p.support.shown import printable, shown
+from barrel_p2p.support.slices import batched
 
 STUCK_S: Final = 10.0  # How long a method may block its key before it counts as stuck: twice the default timeout.
 LATE_S: Final = 60.0  # The delay from which a reminder is reported as late. A failover takes less.
@@ -393,17 +395,20 @@ class Health:
     def count_stuck(self) -> int:
         return sum(1 for _ in self._watch.stuck())
 
-    def busiest(self, entities: Iterable[tuple[Activity, int]]) -> list[tuple[Key, float]]:
+    async def busiest(self, entities: Iterable[tuple[Activity, int]], pace: Pace) -> list[tuple[Key, float]]:
         """The keys with the most messages a second since the last look. ``entities`` have their numbers of messages."""
         seconds = self._context.now() - self._busiest_at
         if seconds >= RATE_S:
-            rates = []
-            for activity, taken in entities:
-                if taken > activity.taken:
-                    rates.append((activity.key, (taken - activity.taken) / seconds))
-                    activity.taken = taken
-            self._busiest = nlargest(BUSIEST, rates, key=itemgetter(1))
             self._busiest_at = self._context.now()
+            rates: list[tuple[Key, float]] = []
+            for batch in batched(entities, PROCESSES_PER_PIECE):
+                for activity, taken in batch:
+                    if taken > activity.taken:
+                        rates.append((activity.key, (taken - activity.taken) / seconds))
+                        activity.taken = taken
+                rates = nlargest(BUSIEST, rates, key=itemgetter(1))
+                await pace.give_way()
+            self._busiest = rates
         return self._busiest
 
     def _running(self) -> Iterator[tuple[Activity, float]]:
