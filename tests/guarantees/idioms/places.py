@@ -40,6 +40,8 @@ def prepare(place, host):
             host.maps.open("orders", validator=validator)
         case ["entity", "batched", _]:
             host.entities.register("shop", Batcher, drain_timeout=0.2)
+        case ["entity", "concurrent", "handle_reminder"]:
+            host.entities.register(Shop, drain_timeout=0.2, concurrent_reminders=True)
         case ["entity", *_]:
             host.entities.register(Shop, drain_timeout=0.2)
             host.entities.register(Visit, drain_timeout=0.2, idle_timeout=0.05)
@@ -135,6 +137,7 @@ PLACES = {
     "entity middleware of concurrent method": partial(ask, "entity", "concurrent method"),
     "entity atomic method": partial(ask, "entity", "atomic method"),
     "entity handle_reminder": partial(ask, "entity", "remind method"),
+    "entity concurrent handle_reminder": partial(ask, "entity", "remind method"),
     **{f"server {each}": partial(end_server, each) for each in ("init", "terminate", "after yield")},
     **{f"entity {each}": partial(end_entity, each) for each in ("init", "terminate", "handoff")},
 }

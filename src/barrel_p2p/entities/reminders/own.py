@@ -304,7 +304,7 @@ class OwnReminders:
         self._attempts.forget(entity.key, name, reminder)
 
     async def _call_handler(self, entity: Reminded, name: str, reminder: Reminder) -> Any:
-        self._health.reminder_late(entity.key, name, (self._context.calendar.wall_ms() - reminder.at_ms) / 1000)
+        self._health.reminder_late(entity.key, name, (self._context.calendar.wall_ms() - reminder.due_ms) / 1000)
         function, arguments = type(entity.server).handle_reminder, list[Any]((name,))
         if reminder.payload:
             if not takes(function, 2):
