@@ -16,7 +16,7 @@ from barrel_p2p.entities.request import Call
 from barrel_p2p.process.call import reply_address
 from barrel_p2p.process.process import RUNNING
 from barrel_p2p.process.reasons import ungrouped
-from barrel_p2p.process.steps import cancels_of, classify
+from barrel_p2p.process.steps import cancels_of, classify, log_system_exit
 from barrel_p2p.servers.method_calls import MethodCalls, stop_soon
 from barrel_p2p.servers.results import Stop
 from barrel_p2p.servers.server_loop import ServerLoop
@@ -66,6 +66,8 @@ async def call_handler(loop: ServerLoop, *arguments: Any) -> Any:
         outcome = classify(raised, loop.process, cancels)
         if outcome == "refused":
             return ungrouped(raised)
+        if outcome == "interrupted" and isinstance(raised, SystemExit):
+            log_system_exit(loop.process, raised)
         if outcome == "interrupted" or (isinstance(raised, asyncio.CancelledError) and _is_ending(loop)):
             raise
         raise loop.crash("handle_reminder", function, arguments[0], raised) from None
