@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextvars import Context, ContextVar
+from functools import partial
 from typing import Final
 
 from barrel_p2p._native import has_gil
@@ -33,14 +34,15 @@ def make_way(is_done: Callable[[], bool], *, backoff: float = BACKOFF) -> None:
     if not has_gil():
         return
     loop = asyncio.get_running_loop()
-    began = loop.time()
+    loop.call_later(INTERVAL_S, partial(_pause, loop, is_done, loop.time(), backoff))
 
-    def pause() -> None:
-        if not is_done():
-            time.sleep(PAUSE_S)
-            loop.call_later(max(INTERVAL_S, (loop.time() - began) * backoff), pause)
 
-    loop.call_later(INTERVAL_S, pause)
+def _pause(loop: asyncio.AbstractEventLoop, is_done: Callable[[], bool], began: float, backoff: float) -> None:
+    """A closure that names itself would be a cycle, and keep the thread's result until the next collection."""
+    if not is_done():
+        time.sleep(PAUSE_S)
+        delay = max(INTERVAL_S, (loop.time() - began) * backoff)
+        loop.call_later(delay, partial(_pause, loop, is_done, began, backoff))
 
 
 def start_without_context(thread: threading.Thread) -> None:
