@@ -20,6 +20,7 @@ BENCHMARKS: Final = {
     "group_send": ("group_send", "the layer for Django Channels beside channels_redis"),
     "threads": ("threads.run", "a server that computes in threads with and without the GIL, and with offload"),
     "idle": ("scale.idle", "the traffic of an idle node among 100 and 1,000 simulated nodes"),
+    "backup": ("backup", "the CPU time of a backup and of a restore, for each state"),
     "handover": ("scale.handover", "a host stops with 40,000 live entities"),
     "join": ("scale.join", "200 real nodes join one contact at once"),
     "overlay": ("scale.overlay", "membership and broadcast with 10,000 simulated nodes"),

@@ -45,6 +45,7 @@ async def serve(node):
         for key, amount in {OPENING}.items():
             await Balance.ref(key, timeout=50).add(amount)
         for customer in customers:
+            await Order.ref(str(next(numbers)), timeout=50).place(customer, "tea", 10)
             spawn(buy, customer)
 
     async def count():

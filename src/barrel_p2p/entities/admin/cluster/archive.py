@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, suppress
 from io import BufferedReader
 from struct import Struct as Layout
 from typing import IO, Any, Final, cast
@@ -61,11 +62,20 @@ def table_member(name: str | None) -> str:
 # --- writing ----------------------------------------------------------------------------------------------------------
 
 
-def create(file: IO[bytes], kinds: Iterable[str], maps: Iterable[str]) -> ZipFile:
+def create(file: IO[bytes], opened: ExitStack, kinds: Iterable[str], maps: Iterable[str]) -> ZipFile:
+    """Close the archive when it is complete. Otherwise the end of ``opened`` abandons it."""
     archive = ZipFile(file, "w")
+    opened.callback(_abandon, archive)
     with archive.open(MANIFEST, "w") as member:
         member.write(json.encode(Manifest(VERSION, tuple(kinds), tuple(maps))))
     return archive
+
+
+def _abandon(archive: ZipFile) -> None:
+    """An archive that has failed lists no members. So a restore refuses it, even if it has gone into a pipe."""
+    archive.filelist.clear()
+    with suppress(OSError, ValueError):  # The first failure is the one to report.
+        archive.close()
 
 
 def add_member(archive: ZipFile, name: str) -> IO[bytes]:

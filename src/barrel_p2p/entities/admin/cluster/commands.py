@@ -8,7 +8,6 @@ interrupted is in the backup together with its held reply, so it takes effect on
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Collection, Iterable
-from contextlib import suppress
 from typing import IO, Literal
 from zipfile import ZipFile
 
@@ -25,7 +24,7 @@ from barrel_p2p.entities.admin.files import OpenFile, Place
 from barrel_p2p.entities.admin.service import AT_ONCE, StateAdmin
 from barrel_p2p.entities.admin.together import together
 from barrel_p2p.entities.keys import LAYOUT_ROW
-from barrel_p2p.errors import ConfigError, Refused
+from barrel_p2p.errors import Refused
 from barrel_p2p.maps.service import stored_name
 from barrel_p2p.support.blocks import asynccontextmanager
 from barrel_p2p.support.slices import batched
@@ -142,28 +141,16 @@ def _require_readable(cluster: Cluster, without: Collection[str]) -> None:
 
 @asynccontextmanager
 async def _creating(out: OpenFile, kinds: Iterable[str], maps: Iterable[str]) -> AsyncIterator[ZipFile]:
-    """An archive that has failed lists no members. So a restore refuses it, even if it has gone into a pipe."""
-    parts = await out.run(archive.create, out.file, kinds, maps)
-    out.opened.callback(_abandon, parts)
+    parts = await out.run(archive.create, out.file, out.opened, kinds, maps)
     yield parts
     await out.run(parts.close)
 
 
-def _abandon(parts: ZipFile) -> None:
-    parts.filelist.clear()
-    with suppress(OSError, ValueError):  # The first failure is the one to report.
-        parts.close()
-
-
 @asynccontextmanager
 async def _member(out: OpenFile, parts: ZipFile, name: str) -> AsyncIterator[IO[bytes]]:
-    member = await out.run(archive.add_member, parts, name)
-    try:
-        yield member
-    except BaseException:
-        with suppress(ConfigError):  # The first failure is the one to report.
-            await out.run(member.close)
-        raise
+    """After a failure, the member is closed with the file."""
+    member = await out.run(lambda: out.opened.enter_context(archive.add_member(parts, name)))
+    yield member
     await out.run(member.close)
 
 

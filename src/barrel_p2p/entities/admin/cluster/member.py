@@ -77,7 +77,10 @@ class Member:
 
     def is_bystander(self) -> bool:
         """Whether a backup needs nothing of this node."""
-        has_maps = not self._context.is_client and bool(self._maps.persistent() or self._maps.only_on_disk())
+        try:
+            has_maps = not self._context.is_client and bool(self._maps.persistent() or self._maps.only_on_disk())
+        except OSError:  # The folder of the maps can't be read.
+            has_maps = True
         return not (has_maps or self._entities.hosts or self._context.name in self._runners())
 
     async def perform(self, asker: Atom, request: wire.NodeRequest) -> wire.Result:
