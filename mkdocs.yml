@@ -71,51 +71,51 @@ validation:
   invalid_links: true
   invalid_link_anchors: true
 nav:
-  - Start:
+  - Guide:
       - index.md
-      - What it is, and what it isn't: overview/what-it-is.md
-      - Comparison: overview/comparison.md
-      - Speed beside other libraries: overview/peers.md
       - Installation: overview/installation.md
-      - Your first cluster: tutorials/first-cluster.md
-      - Glossary: overview/glossary.md
-  - Tutorials:
-      - tutorials/index.md
-      - Workers on two machines: tutorials/two-machines.md
-      - Python in a Phoenix program: tutorials/phoenix.md
+      - Your first cluster: guide/first-cluster.md
+      - Processes: guide/processes.md
+      - Typed methods: guide/methods.md
+      - Pools: guide/pools.md
+      - Two machines: guide/two-machines.md
+      - Entities: guide/entities.md
+      - Background jobs: guide/jobs.md
+      - A web service: guide/web-service.md
+      - Production: guide/production.md
   - How to:
-      - Connect:
-          - Find nodes: how-to/discovery.md
-          - Join an Erlang or Elixir cluster: how-to/erlang-cluster.md
-          - Call a cluster from a web server: how-to/web.md
-          - Send files over byte streams: how-to/streams.md
-          - Reach a TCP server through the cluster: how-to/ports.md
-          - Move a connection to another path: how-to/migration.md
       - Build:
           - Develop locally: how-to/develop.md
           - Test your own cluster: how-to/test-a-cluster.md
           - Send your own data: how-to/own-data.md
-          - Run background jobs: how-to/jobs.md
+          - Call a cluster from a web server: how-to/web.md
           - Serve a model: how-to/serve-a-model.md
+          - Send files and forward ports: how-to/streams.md
           - Make it fast: how-to/performance.md
           - Replicate a data type of your own: how-to/own-crdt.md
-      - Operate:
-          - Run in production: how-to/production.md
+      - Connect:
+          - Find nodes: how-to/discovery.md
           - Secrets and keys: how-to/secrets.md
+          - Move a connection to another path: how-to/migration.md
+      - Operate:
+          - Run in Kubernetes: how-to/kubernetes.md
           - Run a fleet of workers: how-to/fleet.md
+          - Operate entities: how-to/saved-states.md
+          - Keep states in PostgreSQL: how-to/postgres.md
           - Deploy your own code: how-to/deploy.md
           - Open the dashboard: how-to/dashboard.md
           - Observe a cluster: how-to/observe.md
           - Troubleshoot: how-to/troubleshoot.md
           - Upgrade: how-to/upgrade.md
   - Concepts:
-      - Processes: concepts/processes.md
-      - Connections: concepts/connections.md
-      - Backpressure: concepts/backpressure.md
+      - What it is, and what it isn't: overview/what-it-is.md
+      - How a cluster works: concepts/cluster.md
       - Membership: concepts/membership.md
-      - Gossip: concepts/gossip.md
-      - Replication: concepts/replication.md
+      - Processes: concepts/processes.md
+      - Backpressure: concepts/backpressure.md
+      - How entities work: concepts/entities.md
       - Security: concepts/security.md
+      - Glossary: overview/glossary.md
   - Reference:
       - Processes:
           - Typed methods: reference/methods.md
@@ -137,6 +137,9 @@ nav:
           - Election: reference/election.md
           - Placement: reference/placement.md
           - Reminders: reference/reminders.md
+      - Entities:
+          - Entities: reference/entities.md
+          - Atomic methods: reference/atomic.md
       - Nodes:
           - Node: reference/node.md
           - Configuration: reference/configuration.md
@@ -144,15 +147,11 @@ nav:
           - Metrics and logs: reference/metrics.md
           - Identity: reference/identity.md
           - Limits: reference/limits.md
-          - Compatibility with Erlang: reference/compatibility.md
-          - Calls from Erlang: reference/from-erlang.md
-  - Entities:
-      - How entities work: concepts/entities.md
-      - A web service that survives a crash: tutorials/web-service.md
-      - Reference: reference/entities.md
-      - Atomic methods: reference/atomic.md
-      - Operate entities: how-to/saved-states.md
-      - Keep states in PostgreSQL: how-to/postgres.md
+  - With Erlang:
+      - Join an Erlang or Elixir cluster: how-to/erlang-cluster.md
+      - Python in a Phoenix program: how-to/phoenix.md
+      - Compatibility with Erlang: reference/compatibility.md
+      - Calls from Erlang: reference/from-erlang.md
   - API:
       - api/index.md
       - Node: api/node.md

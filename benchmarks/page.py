@@ -15,8 +15,6 @@ from benchmarks.support.figures import markdown, named, show, spread
 from benchmarks.threads import plan as threads_plan
 
 RESULTS: Final = Path(__file__).resolve().parent / "results"
-#: This page is in the manual, because the website can link only to its own pages.
-PEERS_PAGE: Final = RESULTS.parents[1] / "docs" / "overview" / "peers.md"
 DURABLE_SYSTEMS: Final = {
     "ours": "barrel_p2p on three hosts",
     "postgres": "PostgreSQL with two standbys",
@@ -84,7 +82,7 @@ Document = dict[str, Any]
 def write() -> None:
     (RESULTS / "README.md").write_text(text())
     (RESULTS / "payloads.md").write_text(payloads_text())
-    PEERS_PAGE.write_text(peers_text())
+    (RESULTS / "peers.md").write_text(peers_text())
 
 
 def payloads_text(results: Path = RESULTS) -> str:
@@ -101,10 +99,9 @@ def payloads_text(results: Path = RESULTS) -> str:
 def peers_text(results: Path = RESULTS) -> str:
     document = json.loads((results / "peers.json").read_text())
     parts = [
-        "---\nhide: [toc]\n---",  # The table needs its room.
         "# Speed beside other libraries",
         "This page measures barrel_p2p beside four libraries that also connect Python programs without a broker. "
-        "The [comparison](comparison.md) says what each is for.",
+        "The [comparison](../../docs/overview/what-it-is.md#comparison) says what each is for.",
         "`make bench-peers` writes this page. A figure is a median, with its minimum and maximum. "
         "A client and a server share one machine, and `benchmarks/README.md` has each library's settings.",
         "## Calls and messages",
@@ -147,7 +144,7 @@ def text(results: Path = RESULTS) -> str:
         "`python -m benchmarks page` writes this page from the JSON files beside it. "
         "A figure with a range is a median, with its minimum and maximum. "
         "All programs share one machine. See the [method](../README.md) and the [conditions](#conditions).",
-        "The manual has the figures [beside zenoh, Pulsing, casty and xoscar](../../docs/overview/peers.md).",
+        "Another page has the figures [beside zenoh, Pulsing, casty and xoscar](peers.md).",
     ]
     all_runs: list[Document] = []
     for name, (title, table) in sections.items():

@@ -167,7 +167,7 @@ async def main() -> None:
         for number, step in enumerate(steps, 1):
             print(f"\n{number}. {step.__doc__}", flush=True)
             await step(cluster)
-    print(f"\nAll {len(steps)} steps passed in {time.monotonic() - began:.0f} s. Next: docs/tutorials/first-cluster.md")
+    print(f"\nAll {len(steps)} steps passed in {time.monotonic() - began:.0f} s. Next: docs/guide/first-cluster.md")
 
 
 if __name__ == "__main__":

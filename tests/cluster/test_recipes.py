@@ -30,21 +30,21 @@ from harness.waiting import LIMIT, until
 ELSEWHERE = [
     ("how-to/erlang-cluster.md", ""),  # tests/interop
     ("how-to/fleet.md", "def main"),  # test_tutorials.py
-    ("how-to/jobs.md", ""),  # test_examples.py
+    ("guide/jobs.md", ""),  # test_examples.py
     ("how-to/observe.md", "def metrics_of"),  # test_workers.py
     ("how-to/observe.md", "around_calls"),  # test_other_libraries.py
     ("reference/gen_server.md", "class Mailer"),
-    ("how-to/ports.md", "cluster_secret_file"),  # streams/test_real_programs.py
+    ("how-to/streams.md", "cluster_secret_file"),  # streams/test_real_programs.py
     ("how-to/serve-a-model.md", ""),  # test_embeddings.py
     ("how-to/test-a-cluster.md", "# test_"),  # testing/test_pytest_plugin.py
     ("how-to/web.md", "# web.py"),  # test_examples.py
     ("how-to/web.md", "# shop.py"),
     ("internals/older-releases.md", "entities.states"),  # upgrade/test_attrs_keys.py
     ("reference/election.md", "def read_feed"),  # cluster/test_election_page.py
-    ("tutorials/first-cluster.md", "# greeter.py"),  # test_tutorials.py
-    ("tutorials/web-service.md", "# shop.py"),
-    ("tutorials/two-machines.md", ""),  # test_two_machines_page.py
-    ("tutorials/phoenix.md", "# clerk.py"),  # tests/interop
+    ("guide/first-cluster.md", "# greeter.py"),  # test_tutorials.py
+    ("guide/web-service.md", "# shop.py"),
+    ("guide/two-machines.md", ""),  # test_two_machines_page.py
+    ("how-to/phoenix.md", "# clerk.py"),  # tests/interop
 ]
 START = "asyncio.run(main())\n"
 

@@ -22,7 +22,7 @@ from harness.waiting import block_until
 
 
 def blocks(page: str, language: str) -> list[str]:
-    text = (ROOT / "docs" / "tutorials" / page).read_text()
+    text = (ROOT / "docs" / "guide" / page).read_text()
     return re.findall(rf"^```{language}\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
 
 

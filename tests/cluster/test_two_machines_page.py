@@ -1,4 +1,4 @@
-"""``docs/tutorials/two-machines.md`` with its own files and commands. Network namespaces stand for the machines."""
+"""``docs/guide/two-machines.md`` with its own files and commands. Network namespaces stand for the machines."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from harness.waiting import block_until
 
 pytestmark = pytest.mark.slow
 
-PAGE = (ROOT / "docs/tutorials/two-machines.md").read_text().replace("10.0.0.", "10.99.0.")
+PAGE = (ROOT / "docs/guide/two-machines.md").read_text().replace("10.0.0.", "10.99.0.")
 FILES = dict(re.findall(r"^```(?:python|toml)\n# (\S+)\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL))
 PATH = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
 GET = "import sys, urllib.request; print(urllib.request.urlopen('http://localhost:9100' + sys.argv[1]).read().decode())"

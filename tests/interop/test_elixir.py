@@ -334,9 +334,7 @@ async def test_the_page_about_elixir(epmd: Epmd, tmp_path: Path) -> None:
 
 async def test_the_tutorial_about_phoenix(epmd: Epmd, tmp_path: Path) -> None:
     program = (ROOT / "examples/phoenix/clerk.py").read_text()
-    [quoted] = re.findall(
-        r"```python\n# clerk.py\n(.*?)```", (ROOT / "docs/tutorials/phoenix.md").read_text(), re.DOTALL
-    )
+    [quoted] = re.findall(r"```python\n# clerk.py\n(.*?)```", (ROOT / "docs/how-to/phoenix.md").read_text(), re.DOTALL)
     assert program.endswith(quoted)
     clerk: dict[str, Any] = {"__name__": "clerk"}
     exec(program, clerk)

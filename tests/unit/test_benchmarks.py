@@ -23,8 +23,7 @@ PAGE = "from benchmarks import page; print(page.text() + page.payloads_text() + 
 
 def test_the_page_of_results_is_made_from_their_json() -> None:
     made = subprocess.run([sys.executable, "-c", PAGE], cwd=ROOT, capture_output=True, text=True, check=True)
-    pages = [(BENCHMARKS / "results" / name).read_text() for name in ("README.md", "payloads.md")]
-    pages.append((ROOT / "docs/overview/peers.md").read_text())
+    pages = [(BENCHMARKS / "results" / name).read_text() for name in ("README.md", "payloads.md", "peers.md")]
     assert made.stdout == "".join(pages), "run: python -m benchmarks page"
 
 
@@ -76,8 +75,6 @@ def test_only_a_clean_commit_on_a_quiet_machine_is_published(tmp_path: Path) -> 
     (copy / "results" / "latest.json").write_text("")
     (copy / "group_send.py").write_text(SCRIPT)
     (tmp_path / "library.py").write_text("")
-    (tmp_path / "docs/overview").mkdir(parents=True)
-    (tmp_path / "docs/overview/peers.md").write_text("each published run rewrites this page")
 
     def said(*command: str, busy: str = "") -> str:
         environment = os.environ | {"BUSY_CORES": busy}

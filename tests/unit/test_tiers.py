@@ -10,7 +10,7 @@ from harness.tiers import pattern_for
 
 TOUR = {
     *("pools", "methods", "processes", "rpc", "global", "watches", "identity", "registry", "maps", "pubsub"),
-    *("streams", "observe", "supervisor", "election"),
+    *("streams", "observe", "supervisor", "election", "connections", "gossip", "replication"),
 }
 
 
@@ -18,7 +18,7 @@ def test_each_feature_of_the_readme_has_a_quick_test_on_real_nodes():
     """A feature has the name of its page. The README lists it, or shows it in the tour."""
     features, _, _ = (ROOT / "README.md").read_text().partition("## Limits")
     items = "".join(re.findall(r"^- .*", features, re.MULTILINE))
-    pages = set(re.findall(r"([\w-]+)\.md", items))
+    pages = set(re.findall(r"([\w-]+)\.md", items)) - {"cluster"}  # TOUR has its three sections.
     assert "membership" in pages
     files = [file.read_bytes() for folder in ("cluster", "interop") for file in ROOT.glob(f"tests/{folder}/**/*.py")]
     quick = b"".join(file for file in files if b"mark.smoke" in file and not SLOW_FILE.search(file)).decode()

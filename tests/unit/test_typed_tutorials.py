@@ -1,4 +1,4 @@
-"""mypy accepts the programs of the tutorials."""
+"""mypy accepts the programs of the guide."""
 
 import re
 import subprocess
@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.cpu_bound]
 
 
 def test_mypy_accepts_each_program(tmp_path):
-    for page in ROOT.glob("docs/tutorials/*.md"):
+    for page in [*ROOT.glob("docs/guide/*.md"), ROOT / "docs/how-to/phoenix.md"]:
         for name, code in re.findall(r"```python\n# (\w+\.py)\n(.*?)```", page.read_text(), re.DOTALL):
             (tmp_path / name).write_text(code)
     assert len(list(tmp_path.iterdir())) >= 5

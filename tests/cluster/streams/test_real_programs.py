@@ -98,7 +98,7 @@ async def test_a_pool_of_connections_recovers_from_a_restart_of_the_database(clu
 
 
 def test_the_guide_leads_psql_to_a_database_on_another_host(tmp_path):
-    page = (ROOT / "docs/how-to/ports.md").read_text().replace("10.0.0.", "10.99.0.")
+    page = (ROOT / "docs/how-to/streams.md").read_text().replace("10.0.0.", "10.99.0.")
     for name, text in re.findall(r"^```python\n# (\S+)\n(.*?)^```", page, re.MULTILINE | re.DOTALL):
         (tmp_path / name).write_text(text)
     *preparations, query = re.findall(r"^\$ (.*)", page, re.MULTILINE)
