@@ -23,6 +23,7 @@ from barrel_p2p.cluster.reminders.attempts import SUSPECTS_AT_ONCE, TURN_S, susp
 from barrel_p2p.entities.atomic.holds import Holds
 from barrel_p2p.entities.hosts.views import Views
 from barrel_p2p.entities.keys import Key, describe, term_of
+from barrel_p2p.entities.record import pages
 from barrel_p2p.entities.record import record as records
 from barrel_p2p.entities.record.record import Edit, Record, Reminder, ReminderId
 from barrel_p2p.entities.record.store import StateStore
@@ -240,6 +241,9 @@ class Alarms:
     async def _ring(self, row: bytes) -> None:
         states = self._states
         try:
+            if pages.is_page(row):
+                await pages.delete_if_due(states.checked_store(), states.kind, row, self._context.calendar.wall_ms())
+                return
             record = self._known(row)
             if record is None:
                 record = records.decode(await states.checked_store().read(states.kind, row))
