@@ -70,6 +70,7 @@ BREAKS = (
     ),
     Break("a directory with a literal `~`"),
     Break("`node.subscribe`"),
+    Break("a configuration file, a scenario or a file of keys"),
     # Processes, servers and pools
     Break(
         "`election.lead` or `election.lock` without",
@@ -116,6 +117,11 @@ BREAKS = (
         ),
     ),
     Break("a cron step beyond"),
+    Break("a topic of more than"),
+    Break(
+        "a client's `remind`",
+        tests=("simulation/cluster/test_reminders.py::test_a_client_loses_no_reminder_in_silence",),
+    ),
     Break("a pool whose instance shares"),
     # Values and maps
     Break("an unregistered dataclass"),
@@ -145,6 +151,10 @@ BREAKS = (
     Break(
         "a backup onto",
         tests=("simulation/storage/test_saved_states.py::test_a_backup_destroys_no_other_file",),
+    ),
+    Break(
+        "a script that runs `barrel entities restore`",
+        tests=("cluster/cli/test_entities_command.py::test_states_move_to_postgres_and_back",),
     ),
     Break("a new cluster beyond loopback"),
     Break("a saved state that lacks one field"),
