@@ -124,11 +124,9 @@ nav:
           - Programs: reference/programs.md
           - Remote calls: reference/rpc.md
           - Terms: reference/terms.md
-          - Output and group leaders: reference/io.md
       - Names and groups:
           - Service registry: reference/registry.md
           - Pools: reference/pools.md
-          - Global names: reference/global.md
           - Process groups: reference/groups.md
           - Publish/subscribe: reference/pubsub.md
       - Shared state and work:
@@ -145,13 +143,18 @@ nav:
           - Configuration: reference/configuration.md
           - The barrel command: reference/cli.md
           - Metrics and logs: reference/metrics.md
-          - Identity: reference/identity.md
           - Limits: reference/limits.md
+          - Platforms: reference/platforms.md
+          - Formats and old data: reference/old-data.md
   - With Erlang:
       - Join an Erlang or Elixir cluster: how-to/erlang-cluster.md
       - Python in a Phoenix program: how-to/phoenix.md
-      - Compatibility with Erlang: reference/compatibility.md
-      - Calls from Erlang: reference/from-erlang.md
+      - Compatibility with Erlang: erlang/compatibility.md
+      - Calls from Erlang: erlang/from-erlang.md
+      - Callbacks and messages: erlang/messages.md
+      - Global names: erlang/global.md
+      - The cookie and keys: erlang/identity.md
+      - Output and group leaders: erlang/io.md
   - API:
       - api/index.md
       - Node: api/node.md
@@ -161,25 +164,3 @@ nav:
       - Values: api/values.md
       - Exceptions: api/errors.md
       - Blocking code, tests, metrics, tracing: api/modules.md
-  - Internals:
-      - Design: internals/design.md
-      - Thresholds: internals/thresholds.md
-      - Rare cases: internals/rare-cases.md
-      - Further limits: internals/further-limits.md
-      - Rare cases with Erlang nodes: internals/erlang-peers.md
-      - Wheels and platforms: internals/platforms.md
-      - Files and formats: internals/files.md
-      - Older releases: internals/older-releases.md
-      - The handshake: internals/handshake.md
-      - The data plane: internals/data-plane.md
-      - Congestion control: internals/congestion.md
-      - The fast path: internals/fast-path.md
-      - The codec: internals/codec.md
-      - Compact payloads: internals/compact.md
-      - The simulator: internals/simulator.md
-      - Replicated state: internals/crdt.md
-      - The roster and saved states: internals/roster.md
-      - The overlay: internals/overlay.md
-      - Maps and their files: internals/maps.md
-      - Tests with Erlang: internals/erlang-tests.md
-      - The tests behind security claims: internals/security-tests.md

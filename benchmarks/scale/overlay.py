@@ -3,7 +3,7 @@
     python -m benchmarks overlay [--nodes 10000] [--shares 10,50,80,95] [--json PATH]
 
 Everything is simulated (``barrel_p2p.testing``), so the figures but for the speed are the same on any machine. It uses
-one core; at 10,000 nodes each crash share takes some minutes. What the figures mean: docs/internals/overlay.md.
+one core; at 10,000 nodes each crash share takes some minutes. What the figures mean: internals/overlay.md.
 """
 
 from __future__ import annotations

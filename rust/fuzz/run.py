@@ -166,7 +166,7 @@ def seeds(target: str) -> Iterator[bytes]:
 
 
 def abbreviations() -> list[bytes]:
-    """Terms with each tag of ``docs/internals/compact.md``."""
+    """Terms with each tag of ``internals/compact.md``."""
     date = 2026 << 9 | 2 << 5 | 28
     moment = (date << 37).to_bytes(8)
     return [

@@ -39,7 +39,7 @@ ELSEWHERE = [
     ("how-to/test-a-cluster.md", "# test_"),  # testing/test_pytest_plugin.py
     ("how-to/web.md", "# web.py"),  # test_examples.py
     ("how-to/web.md", "# shop.py"),
-    ("internals/older-releases.md", "entities.states"),  # upgrade/test_attrs_keys.py
+    ("reference/old-data.md", "entities.states"),  # upgrade/test_attrs_keys.py
     ("reference/election.md", "def read_feed"),  # cluster/test_election_page.py
     ("guide/first-cluster.md", "# greeter.py"),  # test_tutorials.py
     ("guide/web-service.md", "# shop.py"),
@@ -229,7 +229,7 @@ def test_options_come_from_a_file() -> None:
 
 #: These blocks change their interpreter or need a main module. Each is followed by lines that check it.
 SCRIPTS = {
-    "simulator": block("internals/simulator.md", "World"),
+    "simulator": block("../internals/simulator.md", "World"),
     "sendable": f"""
 from dataclasses import dataclass
 from barrel_p2p.term.codec import decode, encode

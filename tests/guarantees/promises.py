@@ -48,5 +48,4 @@ def items_of(markdown: str) -> Iterator[str]:
 
 def documented() -> list[tuple[str, str]]:
     """The text of each guarantee, with the name of its page."""
-    pages = [page for page in ROOT.glob("docs/**/*.md") if page.parent.name != "internals"]
-    return [(page.stem, item) for page in pages for item in items_of(page.read_text())]
+    return [(page.stem, item) for page in ROOT.glob("docs/**/*.md") for item in items_of(page.read_text())]

@@ -229,7 +229,7 @@ async def test_all_that_can_be_called_before_anything_is_exported(epmd: Epmd, tm
             "barrel_p2p_pubsub:subscribe",
             "barrel_p2p_pubsub:unsubscribe",
         }
-        page = (ROOT / "docs/reference/from-erlang.md").read_text()
+        page = (ROOT / "docs/erlang/from-erlang.md").read_text()
         assert all(f"`{function}" in page for function in functions)
 
 

@@ -1,6 +1,6 @@
 """What the attackers of ``docs/concepts/security.md`` try, and what becomes of it.
 
-``docs/internals/security-tests.md`` names the tests.
+``tests/security.md`` names the tests.
 """
 
 from __future__ import annotations

@@ -6,7 +6,7 @@
  * saves only after a majority has told it that they have its roster.
  *
  * founding.pml covers the time after the first save. Left out: hosts that have not met, restarts, links that heal, the
- * turn by name, which only makes a second roster rare, and the meeting of two rosters, see docs/internals/roster.md.
+ * turn by name, which only makes a second roster rare, and the meeting of two rosters, see internals/roster.md.
  *
  * Faults: FORGETS_LOST, NO_CONFIRMATION, HALF_IS_ENOUGH (with N=2). NEVER_SAVES asserts that no run gets as far as a
  * save after a cut, so the model is not idle.

@@ -146,7 +146,7 @@ def test_nodes_that_lose_each_other_form_partitions_that_agree(seed: int) -> Non
 
 
 @pytest.mark.slow
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="a known limit, see docs/internals/design.md")
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="a known limit, see internals/design.md")
 @pytest.mark.parametrize("seed", [13289, 16930754], ids=["it has left the reporter", "it is just joining"])
 def test_a_node_that_misses_the_report_of_a_loss_chooses_a_side(seed: int, monkeypatch) -> None:
     monkeypatch.setattr("harness.shifts.SHIFT", 0)  # Only these very stories show the limit.

@@ -17,7 +17,8 @@ import pytest
 
 from harness.paths import ROOT
 
-PAGES = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("examples/**/*.md")])
+PLACES = ("*.md", "docs/**/*.md", "examples/**/*.md", "internals/*.md", "tests/*.md", "tests/*/README.md")
+PAGES = sorted(page for place in PLACES for page in ROOT.glob(place))
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 PRINTS = re.compile(r"# prints: (.*)")
 SNIPPETS = [
@@ -85,7 +86,7 @@ def test_examples_that_start_a_node_beyond_loopback_set_a_secret() -> None:
 
 @pytest.mark.slow
 def test_the_tests_that_security_claims_rest_on_exist() -> None:
-    text = (ROOT / "docs/internals/security-tests.md").read_text()
+    text = (ROOT / "tests/security.md").read_text()
     tests = "".join(path.read_text() for path in ROOT.glob("tests/**/test_*.py"))
     named = set(re.findall(r"\b(test_\w+?)(?:_\.\.\.)?`", text))
     functions = {name for name in named if not list(ROOT.glob(f"tests/**/{name}.py"))}
@@ -95,29 +96,15 @@ def test_the_tests_that_security_claims_rest_on_exist() -> None:
     assert not missing
 
 
-#: The pages in docs/internals that continue the manual.
-INTERNALS_FOR_USERS = {
-    "erlang-peers",
-    "files",
-    "further-limits",
-    "older-releases",
-    "platforms",
-    "rare-cases",
-    "thresholds",
-}
-
-
-def test_the_search_finds_all_pages_for_users() -> None:
-    pages = [page for page in ROOT.glob("docs/**/*.md") if page.parent.name != "internals"]
-    pages += [ROOT / f"docs/internals/{name}.md" for name in INTERNALS_FOR_USERS]
-    assert not [page.name for page in pages if "\n  exclude: true\n" in page.read_text()]
-
-
-def test_the_search_finds_no_pages_for_contributors() -> None:
-    pages = [page for page in ROOT.glob("docs/internals/*.md") if page.stem not in INTERNALS_FOR_USERS]
-    assert pages
-    found = [page.name for page in pages if not page.read_text().startswith("---\nsearch:\n  exclude: true\n---\n")]
-    assert not found, f"begin {found[0]} as the other pages in docs/internals, else users find it in the search"
+def test_the_site_links_only_to_its_own_pages() -> None:
+    """The internals and the tests aren't on the site."""
+    outside = [
+        f"{page.relative_to(ROOT)} -> {target}"
+        for page in ROOT.glob("docs/**/*.md")
+        for target in re.findall(r"\]\(([^)#:]+)(?:#[^)]*)?\)", page.read_text())
+        if not (page.parent / target).resolve().is_relative_to(ROOT / "docs")
+    ]
+    assert not outside, outside
 
 
 def test_every_page_is_in_the_navigation() -> None:

@@ -40,7 +40,7 @@ from barrel_p2p.term import values
 from harness.pages import ANCHOR, anchors, items
 from harness.paths import ROOT
 
-PAGE = "\n".join((ROOT / "docs" / page).read_text() for page in ("reference/limits.md", "internals/further-limits.md"))
+PAGE = (ROOT / "docs/reference/limits.md").read_text()
 ROWS = [line.strip("|").split("|") for line in PAGE.splitlines() if line.startswith("|")]
 TREE = PlumtreeConfig()
 UNITS = {"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30}

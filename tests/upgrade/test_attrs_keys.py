@@ -12,7 +12,7 @@ from upgrade.running import Program
 
 pytestmark = pytest.mark.timeout(600)
 
-PAGE = "docs/internals/older-releases.md"
+PAGE = "docs/reference/old-data.md"
 
 
 def test_the_recipe_of_the_warning_moves_the_states(tmp_path):

@@ -1,7 +1,7 @@
 //! Abbreviations in the payload of a message between two nodes of this library.
 //!
 //! Each abbreviation stands for an ordinary term, and limits count the size of that term. The format and its rules
-//! are in `docs/internals/compact.md`.
+//! are in `internals/compact.md`.
 
 use super::write;
 

@@ -3,7 +3,7 @@
 //! CUBIC shrinks its window at every loss. A long path that drops one packet in a hundred then carries almost nothing.
 //! But congestion has other signs too. A deep queue lengthens the round trip before it overflows, and a shallow queue
 //! drops many packets. CUBIC hears of a loss only together with one of these signs. On a path that loses packets only
-//! when it is full, this is CUBIC itself. docs/internals/congestion.md compares it with quinn's controllers.
+//! when it is full, this is CUBIC itself. internals/congestion.md compares it with quinn's controllers.
 
 use quinn_proto::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;

@@ -1,7 +1,7 @@
 """The versions of database files, and the refusal of a file that a later release wrote.
 
 Each kind of file has its own ``Format``, so a change to one kind leaves the other kinds readable for earlier releases.
-A new layout needs a greater version, a migration (``Store.migrate``), and a row in ``docs/internals/files.md``. The
+A new layout needs a greater version, a migration (``Store.migrate``), and a row in ``docs/reference/old-data.md``. The
 file must remain a SQLite database, because earlier releases look for the version in its header.
 """
 

@@ -31,7 +31,7 @@ class Global:
     >>> await node.global_.register_name("counter", pid)     # on one node
     >>> send(global_("counter"), "hello")                    # on any other node
 
-    ``docs/reference/global.md`` says which nodes share names, what happens when two processes have the same name, and
+    ``docs/erlang/global.md`` says which nodes share names, what happens when two processes have the same name, and
     what Erlang nodes see.
     """
 
@@ -58,7 +58,7 @@ class Global:
             name: Any term. Erlang nodes see a ``str`` as a binary, and ``Atom("leader")`` as ``leader``.
             pid: The process, on any node. A process can only have one name.
             resolve: Decides which process keeps the name if two nodes meet that both have it. It is a rule of
-                ``docs/reference/global.md``, or a ``function(name, pid, other)`` that returns the winner or None.
+                ``docs/erlang/global.md``, or a ``function(name, pid, other)`` that returns the winner or None.
             timeout: Seconds to wait. None waits for ever, as OTP does.
 
         Returns:

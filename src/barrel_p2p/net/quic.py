@@ -1,7 +1,7 @@
 """The QUIC carrier: connections to other nodes on an asyncio event loop.
 
 ``QuicTransport`` watches the sockets of one native endpoint and passes its events on to ``QuicConnection`` objects. The
-extension does all costly work (UDP, TLS, QUIC, framing, terms), in one call per batch. ``docs/internals/data-plane.md``
+extension does all costly work (UDP, TLS, QUIC, framing, terms), in one call per batch. ``internals/data-plane.md``
 describes how the parts share the work.
 
 ::

@@ -21,7 +21,7 @@ They begin as a node's claim about its own writes, and that claim could be false
 - The node has no file, and its clock was set back by more than the margin. As soon as it hears how far others have
   seen its writes, it stamps above that time, and writes again what it has written since its start.
 
-``docs/internals/crdt.md`` lists the limits that remain.
+``internals/crdt.md`` lists the limits that remain.
 """
 
 from __future__ import annotations

@@ -75,7 +75,7 @@ def warn_of_changed_key(key: Any) -> None:
             text = (
                 "%s is part of an entity's key or of an id, and has cache_hash or a cached_property. If 0.8.0 or "
                 "earlier has stored such keys or ids, their entities may start empty, and retries may run twice. "
-                "See docs/internals/older-releases.md. Newer data needs no change"
+                "See docs/reference/old-data.md. Newer data needs no change"
             )
             log.warning(text, plain_classes.name_of(kind))
 

@@ -56,7 +56,7 @@ defmodule Shop.Topics do
   @moduledoc """
   A node's worker in a Phoenix.PubSub, by the wire format of its default adapter and with the real `:pg`.
 
-  It passes on what it is sent. The package itself is tried by hand, see `docs/reference/compatibility.md`.
+  It passes on what it is sent. The package itself is tried by hand, see `docs/erlang/compatibility.md`.
   """
   use GenServer
 

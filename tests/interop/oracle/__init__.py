@@ -4,5 +4,5 @@
 the nodes, ``observing`` collects what they did, and ``judging`` tells differences from races.
 
 The code that allows for a deliberate difference has the comment ``ALLOWED``. Each such difference is listed in
-"Differences from OTP" of ``docs/reference/compatibility.md``.
+"Differences from OTP" of ``docs/erlang/compatibility.md``.
 """

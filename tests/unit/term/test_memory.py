@@ -15,7 +15,7 @@ from barrel_p2p.term.types import Atom
 
 pytestmark = [pytest.mark.slow, pytest.mark.free_threaded]
 
-SPARE = 64 << 20  # as docs/internals/further-limits.md has it
+SPARE = 64 << 20  # as docs/reference/limits.md has it
 TIMES = 16
 
 

@@ -2,7 +2,7 @@
 //!
 //! The Python code handles all cases, and says what is right. Each function here names its Python twin, and changes the
 //! same objects in the same way. It first checks that the case is usual. If not, it changes nothing, and Python goes on.
-//! `docs/internals/fast-path.md` says how to change and test it.
+//! `internals/fast-path.md` says how to change and test it.
 
 mod calls;
 mod messages;

@@ -7,5 +7,5 @@ The modules that each concern passes:
     their channels:  channels (keeps one to each of them), disconnects (makes them drop dead ones)
     their entries:   runs (ends them with their run), entries (lets others forget those of a dead node)
 
-``tasks`` runs a task for each connected Erlang member. ``docs/internals/erlang-tests.md`` lists the faults.
+``tasks`` runs a task for each connected Erlang member. ``tests/interop/README.md`` lists the faults.
 """

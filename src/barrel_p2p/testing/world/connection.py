@@ -1,7 +1,7 @@
 """A simulated connection. It behaves like a QUIC connection wherever a service can tell.
 
 Acknowledgements and keep-alives cost no events while all is well. After a fault, both ends look at their situation
-once a second. ``docs/internals/data-plane.md`` ("Alive, slow, dead") has the behaviour that this follows.
+once a second. ``internals/data-plane.md`` ("Alive, slow, dead") has the behaviour that this follows.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The roster as one host keeps it: founding, joining, voting and leaving. ``docs/internals/roster.md`` has the reasons.
+"""The roster as one host keeps it: founding, joining, voting and leaving. ``internals/roster.md`` has the reasons.
 
 A host replaces its roster by a new one, of which it is the only voter, in three cases. An operator gives up on the
 missing voters; the program has asked to serve in a partition; or the only other voter has ended, see ``_is_survivor``.
