@@ -86,8 +86,8 @@ class NodeOptions(TypedDict, total=False):
     """Nodes that may skip the key exchange, as patterns ``name@address``. Each half may be ``*``. It needs a cookie of
     your own."""
     admin_nodes: Sequence[str]
-    """Nodes that may inspect and control this node's processes, manage its entities and their saved states, and remove
-    its pins. Patterns are ``name@address``, and each half may be ``*``."""
+    """Nodes that may inspect and control this node's processes, manage its entities and their saved states, back up
+    and restore its data, and remove its pins. Patterns are ``name@address``, and each half may be ``*``."""
     auth_timestamp_window_ms: int
     """Two clocks may differ by twice this value, as in the Erlang library."""
     auth_handshake_timeout_ms: int
