@@ -1,0 +1,19 @@
+"""What the errors of a call advise, whether it went to a server, a pool or an entity."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from barrel_p2p.process.reasons import EXCEPTION, is_word
+from barrel_p2p.support.reason_text import reason_text
+
+LONGER_TIMEOUT: Final = "To wait longer, pass timeout=SECONDS to at(), ref() or call()"
+_USE_REFUSED: Final = "If callers should catch this error, raise barrel_p2p.Refused in the method instead"
+
+
+def crash_text(reason: Any) -> str:
+    """Why a call has failed. Its caller may have expected to catch the method's own exception."""
+    match reason:
+        case tuple((tuple((tag, _, _)), _)) if is_word(tag, EXCEPTION):
+            return f"{reason_text(reason)}. {_USE_REFUSED}"
+    return reason_text(reason)
