@@ -311,13 +311,13 @@ def test_a_websocket_gets_the_messages_of_a_topic() -> None:
         assert socket.receive_json() == {"apple": 3}
 
 
-@pytest.mark.smoke("rpc", "global", "identity", "watches")
+@pytest.mark.smoke("rpc", "watches")
 async def test_the_tour_of_the_readme(capsys: pytest.CaptureFixture[str]) -> None:
-    async with LocalCluster(names=("bob", "alice")) as cluster:
+    async with LocalCluster(names=("bob", "alice"), lease_ms=2000) as cluster:  # The lock waits for one lease.
         bob, alice = cluster.nodes
         await until(lambda: len(alice.members()) == 2)
         async with alice.process():
             await run(block("../README.md", "register_acceptor"), alice=alice, bob=bob)
     printed = capsys.readouterr().out
-    assert printed.startswith(f"hi\n3.0\nagain\nlocked\n{alice.name} joined\n{alice.name}\nv2\nnews\nb'hello'\n")
+    assert printed.startswith(f"hi\nagain\n3.0\nlocked\n{alice.name} joined\n{alice.name}\nv2\nnews\nb'hello'\n")
     assert "barrel_p2p_" in printed

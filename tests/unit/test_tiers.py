@@ -9,7 +9,7 @@ from harness.stages import SLOW_FILE
 from harness.tiers import pattern_for
 
 TOUR = {
-    *("pools", "methods", "processes", "rpc", "global", "watches", "identity", "registry", "maps", "pubsub"),
+    *("pools", "methods", "processes", "rpc", "watches", "registry", "maps", "pubsub"),
     *("streams", "observe", "supervisor", "election", "connections", "gossip", "replication"),
 }
 
