@@ -1,6 +1,6 @@
 """The option tables of the documentation are those of the code.
 
-``PYTHONPATH=tests:src python tests/unit/test_configuration_page.py`` writes the table of all options.
+``PYTHONPATH=tests:src python tests/unit/test_configuration_page.py`` writes the tables of options.
 """
 
 from __future__ import annotations
@@ -15,7 +15,22 @@ from harness.paths import ROOT
 
 DOCS = ROOT / "docs" / "reference"
 PAGE = DOCS / "configuration.md"
-TABLE = re.compile(r"(?<=<!-- table -->\n\n).*?(?=\n\n<!-- end of the table -->)", re.DOTALL)
+TABLE = re.compile(r"(<!-- (usual|others) -->\n\n).*?(?=\n\n<!-- end of the table -->)", re.DOTALL)
+#: The options of the first table, in the order in which a new user needs them.
+USUAL = (
+    "contact_nodes",
+    "listen_port",
+    "listen_host",
+    "cluster_secret_file",
+    "data_dir",
+    "ready_file",
+    "admin_nodes",
+    "entity_store",
+    "zone",
+    "drain_timeout_ms",
+    "lease_ms",
+    "log_level",
+)
 
 
 def row(setting: Setting) -> str:
@@ -24,14 +39,21 @@ def row(setting: Setting) -> str:
     return f"| `{setting.name}` | {default} | {text} |"
 
 
-def table() -> str:
-    return "\n".join(["| option | default | what it does |", "|---|---|---|", *map(row, SETTINGS)])
+def table(which: str) -> str:
+    others = {setting.name: setting for setting in SETTINGS}
+    usual = [others.pop(name) for name in USUAL]
+    settings = usual if which == "usual" else others.values()
+    return "\n".join(["| option | default | what it does |", "|---|---|---|", *map(row, settings)])
 
 
-def test_the_table_is_that_of_the_code() -> None:
-    found = TABLE.search(PAGE.read_text())
-    assert found is not None
-    assert found[0] == table(), "run: PYTHONPATH=tests:src python tests/unit/test_configuration_page.py"
+def with_fresh_tables(page: str) -> str:
+    return TABLE.sub(lambda found: found[1] + table(found[2]), page)
+
+
+def test_the_tables_are_those_of_the_code() -> None:
+    page = PAGE.read_text()
+    assert [which for _, which in TABLE.findall(page)] == ["usual", "others"]
+    assert page == with_fresh_tables(page), "run: PYTHONPATH=tests:src python tests/unit/test_configuration_page.py"
 
 
 def test_every_option_of_a_node_is_on_the_page() -> None:
@@ -42,8 +64,11 @@ def test_every_option_of_a_node_is_on_the_page() -> None:
 
 def test_the_page_of_the_command_has_every_command() -> None:
     page = (DOCS / "cli.md").read_text()
-    assert all(f"barrel {name}" in page for name in COMMANDS)
+    for name in COMMANDS:
+        group, _, last = name.rpartition(" ")
+        in_a_list = rf"^\| `barrel {group} [^|]*`{last}`"
+        assert f"barrel {name}" in page or re.search(in_a_list, page, re.MULTILINE), name
 
 
 if __name__ == "__main__":
-    PAGE.write_text(TABLE.sub(lambda _: table(), PAGE.read_text()))
+    PAGE.write_text(with_fresh_tables(PAGE.read_text()))

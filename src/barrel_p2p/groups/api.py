@@ -33,7 +33,7 @@ class Groups:
     ``Atom("workers")`` is another one.
 
     All methods have an argument ``scope``, the name of a set of groups. Erlang nodes only see the groups of scopes that
-    they have started. ``docs/reference/groups.md`` says which node sees a change when.
+    they have started. ``docs/reference/groups.md`` says when members leave.
     """
 
     def __init__(self, context: ServiceContext, service: GroupsService) -> None:
