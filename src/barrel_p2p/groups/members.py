@@ -35,6 +35,7 @@ class Change(NamedTuple):
 class _Group(Struct):
     name: Any
     times: dict[Pid, tuple[int, int]] = field(default_factory=dict)  # what each source says
+    repeated: int = 0  # the processes that are in the group more than once
 
 
 def group_key(scope: Atom, group: Any) -> GroupKey:
@@ -52,6 +53,8 @@ class Members:
         group = self._groups.get(key)
         if group is None:
             return []
+        if not group.repeated:
+            return list(group.times)
         return [pid for pid, times in group.times.copy().items() for _ in range(max(times))]
 
     def groups(self, scope: Atom) -> list[Any]:
@@ -78,6 +81,7 @@ class Members:
         """Return how many times more the process is in the group now."""
         old = group.times.get(pid, (0, 0))
         new = (times, old[PG]) if source == OVERLAY else (old[OVERLAY], times)
+        group.repeated += (max(new) > 1) - (max(old) > 1)
         if any(new):
             group.times[pid] = new
             self._groups[key] = group

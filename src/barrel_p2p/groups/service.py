@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Hashable, Iterable, Sequence
 from typing import Any, Final
 
@@ -41,7 +42,7 @@ class _GroupFeed(Latest[list[Pid]]):
     """The feeds of a group share one list of its members, because each member may watch the group."""
 
     def __init__(self, listing: Listing) -> None:
-        super().__init__(listing.get, list.copy)
+        super().__init__(listing.get, list.copy, operator.eq)
         self.listing = listing
 
 

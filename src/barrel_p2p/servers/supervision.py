@@ -6,7 +6,7 @@ import asyncio
 import logging
 import weakref
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -238,17 +238,6 @@ def _find_without_waiting(server: Any, runtime: Runtime) -> Pid | NameOnNode | N
         return find_server(server, runtime)
     except TypeError:  # Its registry is on another node.
         return None
-
-
-def counts_of(children: Collection[Child]) -> list[tuple[Atom, int]]:
-    """The answer to ``count_children``."""
-    supervisors = sum(child.spec.type == "supervisor" for child in children)
-    return [
-        (Atom("specs"), len(children)),
-        (Atom("active"), sum(child.pid is not None for child in children)),
-        (Atom("supervisors"), supervisors),
-        (Atom("workers"), len(children) - supervisors),
-    ]
 
 
 def started_pid(answer: Any) -> Pid:
