@@ -39,11 +39,13 @@ class FileChecks:
         context.serve(SERVICE, self._received)
 
     async def ask(self, member: Atom, name: Atom) -> Answer:
-        """The answer covers all that this node has sent to the member before."""
+        """The answer covers all that this node has sent to the member before. It pings each Python member."""
         channel = self._context.channel(member)
         if channel is None:
             return "failed"
         if not channel.understands(Feature.MAP_FILES):
+            if channel.is_python:
+                await self._context.ping(member, STOP_PATIENCE_S)
             return "complete"
         number = next(self._numbers)
         self._answers[member, number] = "failed"

@@ -140,8 +140,9 @@ class Flushing:
         if not await self._replica.deliver_entries(member, tombstones):
             return "failed"
         equal = EqualBuckets(member, self._context.rng.getrandbits(30), self._state.map)
-        # Both share a round trip. The check leaves second, so that it covers all that the digests show.
-        _, stored = await asyncio.gather(self._replica.ask_for_digests(equal), self._files.ask(member, self._name))
+        # Both share a ping. The check leaves second, so that it covers all that the digests show.
+        with self._replica.asking_for_digests(equal):
+            stored = await self._files.ask(member, self._name)
         if stored != "complete":
             return stored
         for bucket in equal.buckets & pending.keys():

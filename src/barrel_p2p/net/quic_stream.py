@@ -191,6 +191,24 @@ class ByteStream:
         await self._fill(most, least)
         return self._take(most)
 
+    def read_buffered(self, size: int) -> bytes | None:
+        """Return ``size`` bytes if the first piece of the buffer has more. Short reads then need no coroutine."""
+        if not self._buffer or size >= len(self._buffer[0]) or self._has_reader():
+            return None
+        piece = self._buffer[0]
+        if not isinstance(piece, memoryview):
+            piece = memoryview(piece)
+        self._buffer[0] = piece[size:]
+        self._buffered -= size
+        return piece[:size].tobytes()
+
+    def read_buffered_line(self, limit: int) -> bytes | None:
+        """As ``read_buffered``, for a line with at most ``limit`` bytes before its newline."""
+        newline = _NEWLINE.search(self._buffer[0]) if self._buffer else None
+        if newline is None or (size := newline.end()) > limit:
+            return None
+        return self.read_buffered(size)
+
     async def read_line(self, limit: int) -> bytes:
         """Return the bytes up to a newline, or up to the end. Raise ValueError if more than ``limit`` precede it."""
         length = searched = 0  # of the pieces without a newline
@@ -214,7 +232,7 @@ class ByteStream:
             if self._read_this_turn >= TURN_BYTES:
                 self._read_this_turn = 0
                 await asyncio.sleep(0)
-            if self._reader is not None and not self._reader.done():
+            if self._has_reader():
                 raise StreamError("another task is reading this stream: only one may, or the bytes would get mixed up")
             has_more = self._fetch(min(most - self._buffered, READ_SIZE))
             if self._buffered >= least:
@@ -230,6 +248,9 @@ class ByteStream:
                 self._read_this_turn = 0
                 self._reader = Waiter(asyncio.get_running_loop())
                 await self._reader
+
+    def _has_reader(self) -> bool:
+        return self._reader is not None and not self._reader.done()
 
     def _take(self, most: int) -> bytes:
         if self._buffered <= most:

@@ -205,14 +205,18 @@ class ReplicaDriver(PeerDriver):
         self.tell(events.SendAsked(peer, delta_parts(entries)))
         return await self._flush(peer)
 
-    async def ask_for_digests(self, receipt: EqualBuckets) -> None:
-        """The receipt stays empty if the peer runs Erlang, lacks the replica, or is busy with a copy or a round."""
+    @contextmanager
+    def asking_for_digests(self, receipt: EqualBuckets) -> Iterator[None]:
+        """The block must ping a Python peer, whose answer follows its digests.
+
+        The receipt stays empty if the peer runs Erlang, lacks the replica, or is busy with a copy or a round.
+        """
         channel = self._context.channel(receipt.peer)
-        if channel is not None and channel.is_python:
-            digest = (Atom("digest"), self._context.name, receipt.number, self.machine.root, None)
-            with self._listening(receipt):
+        with self._listening(receipt):
+            if channel is not None and channel.is_python:
+                digest = (Atom("digest"), self._context.name, receipt.number, self.machine.root, None)
                 self._send_what_fits(receipt.peer, digest)
-                await self._context.ping(receipt.peer, STOP_PATIENCE_S)
+            yield
 
     async def pull_buckets(self, receipt: MissingEntries, buckets: Sequence[int]) -> events.Outcome:
         """Show these buckets of a peer to the receipt. An Erlang node sends its whole copy."""

@@ -112,7 +112,7 @@ class Stream:
         """
         if self._time_slice.must_give_way():
             await self._time_slice.next_turn()
-        data = await self._bytes.read(n, n) if n > 0 else b""
+        data = (self._bytes.read_buffered(n) or await self._bytes.read(n, n)) if n > 0 else b""
         if len(data) < n:
             raise asyncio.IncompleteReadError(data, n)
         return data
@@ -136,7 +136,7 @@ class Stream:
             raise ValueError(f"limit must be a number of bytes above 0, not {limit!r}")
         if self._time_slice.must_give_way():
             await self._time_slice.next_turn()
-        return await self._bytes.read_line(limit)
+        return self._bytes.read_buffered_line(limit) or await self._bytes.read_line(limit)
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         while piece := await self._bytes.read(READ_SIZE):
