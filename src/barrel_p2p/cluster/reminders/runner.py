@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 from inspect import isawaitable
+from math import inf
 from typing import Any, Final
 
 from msgspec import Struct
@@ -108,6 +109,8 @@ class Runner(Driver):
         self._placement = placement.api
         self._alone_from = context.now() + ALONE_S
         self._old = {entry.index: entry for entry in copy.entries()}  # from before the start; see ``release_old``
+        reminders = (entry for entry in self._old.values() if not (kind_of(entry.key) or "").startswith(OURS))
+        self._first_old_ms = min(map(due_ms, reminders), default=inf)
         self._changed: deque[Entry] = deque()  # that the machine has yet to hear of
         self.progress = Progress(self._old.values())
         self._ledger = Ledger(copy, self._old.values())
@@ -306,12 +309,21 @@ class Runner(Driver):
         parts = [part for part in range(RING_SIZE) if owners(nodes, part, 1) == [self._context.name]]
         if isinstance(work, Schedule):
             work.note_owner(partition((work.kind,)) in parts)
-        self.tell(runs.Owned(work.kind, parts))
+        is_private = self._starts_alone() and not isinstance(work, Schedule)  # Each node makes a schedule's jobs.
+        self.tell(runs.Owned(work.kind, parts, is_private))
 
     def follow_placement(self) -> None:
         """The reminders of subscribers may have other owners, or a first listener."""
         parts = [part for part in range(RING_SIZE) if self._placement.owner(part) == self._context.name]
-        self.tell(runs.Owned(self.delivery.kind, parts))
+        self.tell(runs.Owned(self.delivery.kind, parts, self._starts_alone()))
+
+    def _starts_alone(self) -> bool:
+        """Whether this node expects no other one, and no reminder from before its start is due during a handover."""
+        context = self._context
+        has_contacts = any(contact != context.name for contact in context.options.contact_nodes)
+        if has_contacts or context.is_client or context.slot is not None or self._copy.former_members:
+            return False
+        return self._first_old_ms > context.calendar.wall_ms() + runs.HANDOVER_S * 1000
 
     def _is_ready(self, kind: str) -> bool:
         if self._is_paused:

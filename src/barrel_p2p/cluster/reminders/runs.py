@@ -4,7 +4,7 @@ Each partition of a kind has an owner. A reminder stays in the map until its run
 what a dead node has begun, with the same token. A reminder runs once if no node fails. These rules see to that:
 
 - A node that has just become the owner waits for ``HANDOVER_S``. By then the former owner knows that it lost the key.
-  The new owner has also learned which runs are done.
+  The new owner has also learned which runs are done. It needn't wait for jobs that no other node can know.
 - A function may outlast ``HANDOVER_S``. So its node *claims* the key, and the next owner waits while the claim lasts.
   Short runs need no claim, and cost no message for it.
 - A node that restarts may have reminders on its disk that others have run since. This machine hears of them only when
@@ -58,10 +58,15 @@ class Changed(Struct, frozen=True):
 
 
 class Owned(Struct, frozen=True):
-    """This node owns these partitions of a kind from now on, and may have become ready for its jobs."""
+    """This node owns these partitions of a kind from now on, and may have become ready for its jobs.
+
+    Attributes:
+        is_private: Until ``Joined``, no other node can know a job of the kind that is due within ``HANDOVER_S``.
+    """
 
     kind: str
     parts: Iterable[int]
+    is_private: bool = False
 
 
 class Joined(Struct, frozen=True):
@@ -124,6 +129,7 @@ class Runs(TableMachine[Event, Action]):
         self._jobs: dict[Hashable, Job] = {}
         self._alarms: list[_Alarm] = []  # heap by time
         self._count = 0
+        self._has_joined = False
         self._backoff: dict[Hashable, float] = {}  # of jobs that have failed, for their next failure
         self._running: dict[Hashable, float] = {}  # since when
         self._claims: dict[Hashable, float] = {}  # when the run was last seen
@@ -165,11 +171,15 @@ class Runs(TableMachine[Event, Action]):
 
     def _on_owned(self, event: Owned) -> None:
         kind = self._kinds.setdefault(event.kind, _Kind())
-        kind.ours = {part: kind.ours.get(part, self._now + HANDOVER_S) for part in event.parts}
+        wait_s = 0 if event.is_private and not self._has_joined else HANDOVER_S
+        kind.ours = {part: kind.ours.get(part, self._now + wait_s) for part in event.parts}
         if kind.due:
             self._wake("turn", 0)
 
     def _on_joined(self, event: Joined) -> None:
+        """The cluster's owners don't wait, so even a short run needs its claim now."""
+        self._has_joined = True
+        self._claim([index for index in self._running if index not in self._claims])
         for kind in self._kinds.values():
             kind.ours = dict.fromkeys(kind.ours, self._now + HANDOVER_S)
 
@@ -217,13 +227,16 @@ class Runs(TableMachine[Event, Action]):
         if kind.due:
             self._wake("turn", 0)
 
+    def _claim(self, indexes: Iterable[Hashable]) -> None:
+        for index in indexes:
+            if index not in self._claims:
+                self._out.append(Claim(index, holds=True))
+            self._claims[index] = self._now
+
     def _renew_claims(self) -> None:
         """A claim outlasts its run, so that the removal of the reminder reaches the other nodes first."""
-        for index, since in self._running.items():
-            if index in self._claims or self._now - since >= CLAIM_S:
-                if index not in self._claims:
-                    self._out.append(Claim(index, holds=True))
-                self._claims[index] = self._now
+        running = self._running.items()
+        self._claim([index for index, since in running if index in self._claims or self._now - since >= CLAIM_S])
         for index in [index for index, seen in self._claims.items() if self._now - seen > 1.5 * CLAIM_S]:
             del self._claims[index]
             self._out.append(Claim(index, holds=False))
