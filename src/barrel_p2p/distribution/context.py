@@ -67,6 +67,10 @@ class ServiceContext(Clock, Protocol):
         """Whether this node is a client or a ``barrel`` command."""
 
     @property
+    def is_first_voter(self) -> Callable[[Atom], bool]:
+        """Tells whether a node began with its cluster and has never restarted. Only the test kit can know that."""
+
+    @property
     def begins_clusters(self) -> bool:
         """The option ``auto_init``, with its default resolved."""
 

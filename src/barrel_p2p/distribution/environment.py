@@ -26,6 +26,12 @@ class Environment(Protocol):
 
     def calendar(self) -> Calendar: ...
 
+    def is_first_voter(self, name: Atom) -> bool:
+        """Whether a node began with its cluster and has never restarted, so that no vote from before it can hold.
+
+        Only the test kit can know that. An empty data directory proves nothing, because disks get lost.
+        """
+
     def references(self, model: Reference) -> Callable[[], Reference]:
         """Return a function that makes random references like ``model``."""
 

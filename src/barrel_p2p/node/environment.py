@@ -26,6 +26,9 @@ class LocalEnvironment:
     def calendar(self) -> Calendar:
         return Calendar(asyncio.get_running_loop(), self.wall_ms)
 
+    def is_first_voter(self, name: Atom) -> bool:
+        return False
+
     def references(self, model: Reference) -> Callable[[], Reference]:
         return ReferenceMaker(model)
 

@@ -13,16 +13,20 @@ from typing import Any
 
 from barrel_p2p.auth.user_secret import new_secret
 from barrel_p2p.disk.names import require_distinct
+from barrel_p2p.entities.hosts.discovery import SETTLE_S
+from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.node.node import Node
 from barrel_p2p.process.current import current
 from barrel_p2p.process.process import Process
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom
 from barrel_p2p.testing.memory import directory_in_memory
 from barrel_p2p.testing.outages import Outages
 
 COOKIE = new_secret()  # Other users of the machine can reach the nodes.
+POLL_S = 0.005
 GRACE_S = 0.75  # A broken throwaway cluster gets this time to drain, and as much again to stop.
 
 
@@ -70,14 +74,35 @@ class LocalCluster:
             if self._directory is None:
                 temporary = tempfile.TemporaryDirectory(prefix="barrel_p2p-", dir=directory_in_memory())
                 self._directory = Path(self._stack.enter_context(temporary))
+            if self._is_new():
+                self._outages.first_voters.update(map(_full_name, self._names))
             for name in self._names:
                 await self.add(name, join=False)
             if len(self.nodes) > 1:
                 await asyncio.gather(*(node.join(self.nodes[0].name) for node in self.nodes[1:]))
+                await self._end_search_for_members()
         except BaseException:
             await self._stack.aclose()
             raise
         return self
+
+    def _is_new(self) -> bool:
+        """Whether no node can have run in this cluster before. The options may name files or nodes outside it."""
+        assert self._directory is not None
+        if self._options.keys() & {"contact_nodes", "data_dir", "discovery_dir"}:
+            return False
+        return not any((self._directory / name).exists() for name in ("discovery", *self._names))
+
+    async def _end_search_for_members(self) -> None:
+        """A node can't tell when it has met all members, so its entities wait for a fixed time. The cluster can."""
+        names = {node.name for node in self.nodes}
+
+        def know_each_other() -> bool:
+            return all(names <= set(node.members()) for node in self.nodes)
+
+        if not self._options.get("contact_nodes") and await wait_until(know_each_other, POLL_S, SETTLE_S):
+            for node in self.nodes:
+                node._service(EntitiesService).table.discovery.note_all_met()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -89,6 +114,8 @@ class LocalCluster:
         # Healthy hosts stop one by one. All but the last hand their states over, or it would lack a majority.
         for _, store in dict(reversed(stores)).items() if is_healthy else stores:
             store.is_throwaway = True
+        for _, store in stores:
+            store.machine.hosts_stop_singly = is_healthy
         if is_healthy:  # a slow ``terminate`` may be what the test is about
             return await self._stack.__aexit__(kind, error, trace)
         killer = start_task(self._kill_late(nodes))
@@ -211,7 +238,7 @@ class LocalCluster:
     def _new_node(self, name: str, options: dict[str, Any]) -> Node:
         assert self._directory is not None, "use the cluster in `async with`"
         node = Node(
-            f"{name}@127.0.0.1",
+            _full_name(name),
             **{
                 "cookie": COOKIE,
                 "data_dir": self._directory / name,
@@ -257,6 +284,10 @@ class LocalCluster:
             return
         if self.nodes and all(node._runtime is not block.runtime for node in self.nodes):
             self._block = self._stack.enter_context(self.nodes[0]._runtime.block())
+
+
+def _full_name(name: str) -> Atom:
+    return Atom(f"{name}@127.0.0.1")
 
 
 async def _drain(nodes: list[Node]) -> None:

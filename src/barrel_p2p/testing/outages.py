@@ -37,12 +37,18 @@ class Outages(LocalEnvironment):
         self.healed = asyncio.Event()
         self._calendar: SkippingCalendar | None = None
         self.has_broken = False  # a node or a link
+        self.first_voters: set[Atom] = set()  # A node's second start ends its entry.
 
     def calendar(self) -> SkippingCalendar:
         self._calendar = self._calendar or SkippingCalendar(asyncio.get_running_loop())
         return self._calendar
 
+    def is_first_voter(self, name: Atom) -> bool:
+        return name in self.first_voters
+
     def carrier(self, name: Atom, options: Options, *args: Any) -> Carrier:
+        if name in self._carriers:
+            self.first_voters.discard(name)
         carrier = (_Tcp if options.over_tcp else _Quic)(name, options, *args)
         carrier.outages = self
         self._carriers[name] = carrier

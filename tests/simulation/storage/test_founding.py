@@ -358,3 +358,17 @@ def test_three_new_hosts_survive_their_founder_from_the_first_sign_of_life(seed,
         assert await others[1].run(store_of(others[1]).read, KIND, b"key") == (b"first" if sign == "saved" else None)
 
     World(seed).play(lose_founder)
+
+
+def test_hosts_that_register_together_save_before_a_second_has_passed():
+    """Each of them is still opening its file when the first inquiry comes."""
+
+    async def register_and_save(world):
+        hosts = await world.cluster(3)
+        await asyncio.sleep(10)
+        began = world.now
+        await asyncio.gather(*(host.run(app, host.node) for host in hosts))
+        assert await ask(hosts[0], "first") == [["first"]] * len(KEYS)
+        assert world.now - began < 0.9
+
+    World().play(register_and_save)

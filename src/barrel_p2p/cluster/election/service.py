@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from msgspec import Struct
@@ -309,9 +310,9 @@ class VotesDriver(PeerDriver):
             clock=replication.clock,
             voters=self._voters,
             rng=context.rng,
-            now=context.now(),
+            now=-inf if context.is_first_voter(context.name) else context.now(),
             has_leader=election.state.entries.has,
-            started_by=membership.started_by,
+            started_by=lambda voter: -inf if context.is_first_voter(voter) else membership.started_by(voter),
         )
         super().__init__(self.machine, context, VOTES)
 

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterable, Mapping
+from math import inf
 from typing import Any, Final
 
 from barrel_p2p.distribution.channel import Channel
@@ -91,6 +92,10 @@ class HostDiscovery(PeerListener):
         if self._overlay.linked:
             return self._met + SETTLE_S - self._context.now()
         return self._start + JOIN_S - self._context.now() if contacts else 0.0
+
+    def note_all_met(self) -> None:
+        """The test kit has seen that this node knows all members."""
+        self._met = -inf
 
     def ask_all(self) -> None:
         """Ask the living nodes."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Sequence
+from math import inf
 from typing import Final
 
 from barrel_p2p.distribution.context import ServiceContext
@@ -27,7 +28,7 @@ from barrel_p2p.term.types import Atom
 log = logging.getLogger("barrel_p2p.storage")
 
 POLL_INTERVAL_S: Final = 0.1  # The interval grows from this to ``REPEAT_S``.
-REPEAT_S: Final = 1.0  # The retry interval of an inquiry.
+REPEAT_S: Final = 1.0  # The longest retry interval of an inquiry.
 FIRST_DIAL_S: Final = 2.0  # A seed dials its pins within this time, and those that run have answered.
 MAX_ASKED: Final = 64  # The most members that are asked for saved states. In a larger cluster, a sample is enough.
 
@@ -101,16 +102,17 @@ class Founding:
         if has_roster and self.incomplete_reason() is None:
             self._is_early = False
             return
-        interval_s = max(POLL_INTERVAL_S, (now - self._began) / 10)
-        self._timers.start("later", min(interval_s, REPEAT_S), self._poll)
+        interval_s = min(max(POLL_INTERVAL_S, (now - self._began) / 10), REPEAT_S)
+        self._timers.start("later", interval_s, self._poll)
         self._refused.update(refused_nodes(self._context))
         listening = [node for node in self._other_members() if not self._members[node].has_closed_port]
         self._met.refresh([self._context.name, *listening])
         if self.knows_hosts:
-            self._ask_members(now)
+            self._ask_members(now, interval_s)
             self._found_if_safe()
 
-    def _ask_members(self, now: float) -> None:
+    def _ask_members(self, now: float, interval_s: float) -> None:
+        """Ask again at each poll. A member doesn't answer while it opens its file, as all do that register together."""
         was_searching = self._was_searching
         self._was_searching = self._is_searching()
         if was_searching and not self._was_searching:  # The members may have been found, or lost, since they answered.
@@ -118,7 +120,7 @@ class Founding:
             self._answered.clear()
             self._unreached.clear()
         for peer in self._other_members()[:MAX_ASKED]:
-            if peer not in self._answered and now - self._asked.get(peer, now - REPEAT_S) >= REPEAT_S:
+            if peer not in self._answered and now - self._asked.get(peer, -inf) >= interval_s / 2:
                 self._asked[peer] = now
                 self._driver.send(peer, Inquiry(), dial=True)
 

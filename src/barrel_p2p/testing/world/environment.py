@@ -12,7 +12,7 @@ from barrel_p2p.disk.directory import DataDir
 from barrel_p2p.disk.disk import Disk
 from barrel_p2p.distribution.connect.carrier import Carrier
 from barrel_p2p.support.clock import Calendar
-from barrel_p2p.term.types import Reference
+from barrel_p2p.term.types import Atom, Reference
 from barrel_p2p.testing.world.carrier import SimulatedCarrier
 from barrel_p2p.testing.world.disk import Drive, SimulatedDisk
 from barrel_p2p.testing.world.links import Links
@@ -30,6 +30,9 @@ class SimulatedEnvironment:
 
     def calendar(self) -> Calendar:
         return Calendar(asyncio.get_running_loop(), self.wall_ms)
+
+    def is_first_voter(self, name: Atom) -> bool:
+        return False
 
     def references(self, model: Reference) -> Callable[[], Reference]:
         node, creation, bits = model.node, model.creation, self.rng.getrandbits

@@ -68,6 +68,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         is_sure: ``record.has_saved`` has been compared with a majority since the start.
         stepped_at: When this host learned of the present step.
         owes_hand_over: If this host keeps its vote when it stops, the others have yet to copy from it.
+        hosts_stop_singly: The test kit stops each host only after the one before has ended.
     """
 
     def __init__(
@@ -96,6 +97,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self.is_sure = False
         self.is_loaded = False
         self.owes_hand_over = False
+        self.hosts_stop_singly = False
         self.wanted_floor = 0
         self._on_disk: Record | None = None
         self._founding: Record | None = None  # a new roster on its way to the disk; this host is silent meanwhile
@@ -594,7 +596,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         # Hosts that stop together don't hear of each other at once. Their roster should keep its size.
         is_too_small = wish.next is not None and len(wish.next.members) < plan.MIN_VOTERS <= len(roster.present.members)
         turn = min(voters.index(own), MAX_TURNS)
-        return turn + 1 if is_too_small else turn
+        return turn + 1 if is_too_small and not self.hosts_stop_singly else turn
 
     def _back_off(self, ballot: int) -> None:
         """Leave a ballot its time, since a new one would end it. Each gets twice as long, until slow disks keep up."""
