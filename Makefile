@@ -244,6 +244,9 @@ bench-threads: optimized $(VENV)/.python3.14  ## A server that computes in threa
 	$(MAKE) free-threaded PROFILE=release
 	$(BIN)/python -m benchmarks threads
 
+bench-widths: optimized bench-rivals  ## Over a hundred operations at two sizes, beside references (some fifteen minutes; ONLY=locks,maps)
+	$(BIN)/python -m benchmarks widths $(if $(ONLY),--only $(ONLY))
+
 bench-handover: optimized  ## One of three hosts stops with 40,000 live entities, under light load (some two minutes)
 	$(BIN)/python -m benchmarks handover
 

@@ -19,6 +19,7 @@ BENCHMARKS: Final = {
     "load": ("load.run", "three hosts that get more calls than they can answer"),
     "group_send": ("group_send", "the layer for Django Channels beside channels_redis"),
     "threads": ("threads.run", "a server that computes in threads with and without the GIL, and with offload"),
+    "widths": ("widths.run", "over a hundred operations at two sizes, each beside a reference if it has a fair one"),
     "idle": ("scale.idle", "the traffic of an idle node among 100 and 1,000 simulated nodes"),
     "backup": ("backup", "the CPU time of a backup and of a restore, for each state"),
     "handover": ("scale.handover", "a host stops with 40,000 live entities"),

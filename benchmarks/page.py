@@ -13,6 +13,7 @@ from benchmarks.peers import plan as peers_plan
 from benchmarks.streams import plan as streams_plan
 from benchmarks.support.figures import markdown, named, show, spread
 from benchmarks.threads import plan as threads_plan
+from benchmarks.widths import report as widths
 
 RESULTS: Final = Path(__file__).resolve().parent / "results"
 DURABLE_SYSTEMS: Final = {
@@ -83,6 +84,23 @@ def write() -> None:
     (RESULTS / "README.md").write_text(text())
     (RESULTS / "payloads.md").write_text(payloads_text())
     (RESULTS / "peers.md").write_text(peers_text())
+    if (RESULTS / "widths.json").exists():
+        (RESULTS / "widths.md").write_text(widths_text())
+
+
+def widths_text(results: Path = RESULTS) -> str:
+    document = json.loads((results / "widths.json").read_text())
+    parts = [
+        "# Other operations",
+        "This page is a part of the [results](README.md), which also have its [conditions](README.md#conditions).",
+        "A figure is the CPU time of one operation on all nodes together, unless it says otherwise. "
+        "A ratio above 1 means that the reference is faster. See the [method](../README.md#other-operations).",
+        _version([document]),
+        widths.tables(document),
+        "## Targets",
+        widths.targets(document),
+    ]
+    return "\n\n".join(parts) + "\n"
 
 
 def payloads_text(results: Path = RESULTS) -> str:
@@ -134,6 +152,7 @@ def text(results: Path = RESULTS) -> str:
         "load": ("Overload", overload),
         "group_send": ("Django Channels", group_send),
         "threads": ("Threads without the GIL", threads),
+        "widths": ("Other operations", lambda _: "These figures have [their own page](widths.md)."),
         "idle": ("An idle node", idle),
     }
     parts = [

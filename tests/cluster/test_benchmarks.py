@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import runpy
 import subprocess
 import sys
 from collections import Counter
@@ -94,6 +95,7 @@ def test_every_system_finishes_its_jobs(tmp_path: Path) -> None:
         "load",
         "group_send",
         "threads",
+        "widths",
         "handover",
         "join",
         "overlay",
@@ -112,6 +114,17 @@ def test_each_load_is_offered_and_a_rate_that_was_not_kept_is_marked(tmp_path: P
     assert [row["load"] for row in part["rows"]] == [0.75, 3]
     assert all(row["kept_rate"] for row in part["rows"] if row["offered"] >= row["load"])
     assert not any(row["kept_rate"] for row in part["rows"] if row["offered"] < 0.9 * row["load"])
+
+
+@pytest.mark.tools
+@pytest.mark.timeout(600)
+def test_every_group_of_operations_runs_and_each_target_has_its_row(tmp_path: Path) -> None:
+    document = measured("widths", "--tiny", into=tmp_path / "widths.json")
+    rows = {(row["group"], row["row"]) for row in document["rows"] if row["seconds"][0] > 0}
+    unmeasured = {row["beside"] for row in document["rows"] if (row["group"], row["beside"]) not in rows} - {None}
+    assert not unmeasured or document["left_out"]
+    targets = runpy.run_path(str(ROOT / "benchmarks/widths/plan.py"))["TARGETS"]
+    assert targets.keys() <= {name for _, name in rows}
 
 
 @pytest.mark.tools

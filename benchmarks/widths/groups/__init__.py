@@ -1,0 +1,1 @@
+"""The rows. A group is a function that shares one cluster among its rows."""

@@ -1,0 +1,72 @@
+"""What a user waits for in a test, or after a start. The size is the number of nodes."""
+
+from __future__ import annotations
+
+import asyncio
+
+from barrel_p2p import client, receive
+from barrel_p2p.testing import LocalCluster
+from barrel_p2p.testing.world import World
+from benchmarks.widths.parts import Cart, enter
+from benchmarks.widths.timing import COOKIE, each, group, timed
+
+
+async def _save(cluster: LocalCluster) -> None:
+    for node in cluster.nodes:
+        node.entities.register(Cart)
+    await Cart.ref(1, timeout=60).fill()
+
+
+@group(3, nodes=3, has_target=True)
+async def first_lock(n: int, cluster: LocalCluster) -> None:
+    with timed("the first lock of a test", clock="wall"):
+        await enter(cluster.nodes[0].election.lock("x", quorum=2))
+
+
+@group(1, has_target=True)
+async def first_reminder(n: int, cluster: LocalCluster) -> None:
+    reminders = cluster.nodes[0].reminders
+    has_fired = asyncio.Event()
+    with timed("the first reminder of a lone node", clock="wall"):
+        reminders.handle("k", lambda key, payload: has_fired.set())
+        await reminders.remind_after(("k", 1), 0)
+        await has_fired.wait()
+
+
+@group(3, nodes=0, has_target=True)
+async def first_save(n: int) -> None:
+    async with LocalCluster(n) as cluster:  # It also loads the modules, which a test suite does only once.
+        await asyncio.sleep(1.5)
+        with timed("the first save of a kind on settled hosts", clock="wall"):
+            await _save(cluster)
+    with timed("a test with one save, from start to end", clock="wall"):
+        async with LocalCluster(n) as cluster:
+            await _save(cluster)
+
+
+@group(3, 10, nodes=0)
+async def testing(n: int) -> None:
+    cluster = LocalCluster(n, cookie=COOKIE)
+    await each("the start of a `LocalCluster`", 1, lambda _: cluster.__aenter__(), clock="wall")
+    await each("its first save", 1, lambda _: _save(cluster), clock="wall")
+    first = cluster.nodes[0]
+    with timed("a first leader without a quorum", clock="wall"):
+        first.election.lead("y", quorum=None)
+        await receive()
+    await asyncio.sleep(2)
+    await each("`advance` by a day", 1, lambda _: cluster.advance(86_400), clock="wall")
+    visitor = client(cookie=COOKIE, discovery_dir=first.options.discovery_dir, contact_nodes=[first.name])
+    await each("the start of a client", 1, lambda _: visitor.start(), clock="wall")
+    await each("the stop of a client", 1, lambda _: visitor.stop(), clock="wall")
+    await each("the stop of a `LocalCluster`", 1, lambda _: cluster.__aexit__(None, None, None), clock="wall")
+
+
+@group(3, 10, nodes=0)
+def simulator(n: int) -> None:
+    async def story(world: World) -> None:
+        with timed("the start of n simulated hosts"):
+            await world.cluster(n, lambda node: node.entities.register(Cart))
+        await asyncio.sleep(60)
+        await each("their second idle minute", 1, lambda _: asyncio.sleep(60))
+
+    World(seed=1).play(story)
