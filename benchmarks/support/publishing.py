@@ -128,7 +128,7 @@ def commit() -> str:
     here = RESULTS.parent
     try:
         head = _git(here, "rev-parse", "--short=12", "HEAD")
-        sources = [":/", ":!results", f":!{os.path.relpath(page.PEERS_PAGE, here)}"]
+        sources = [":/", ":!results"]
         changed = _git(here, "status", "--porcelain", "--untracked-files=no", "--", *sources)
     except (OSError, subprocess.CalledProcessError):
         return "unknown"

@@ -170,6 +170,7 @@ def test_orders_stay_exact_when_their_caller_and_a_host_are_killed_together(tmp_
 def test_the_guide_on_jobs_quotes_its_example_whose_class_is_short() -> None:
     source = "".join(path.read_text() for path in sorted((ROOT / "examples" / "jobs").glob("*.py")))
     blocks = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs/guide/jobs.md").read_text(), re.MULTILINE | re.DOTALL)
+    blocks = [block for block in blocks if "asyncio.run(" not in block]  # test_docs.py runs whole programs.
     assert blocks and all(" ".join(block.split()) in " ".join(source.split()) for block in blocks)
     assert len(source[source.index("class Job") : source.index("class Invoice")].strip().splitlines()) <= 40
 
