@@ -112,3 +112,19 @@ def test_every_page_is_in_the_navigation() -> None:
     pages = [page.relative_to(ROOT / "docs").as_posix() for page in ROOT.glob("docs/**/*.md")]
     missing = [page for page in pages if f": {page}" not in navigation and f"- {page}" not in navigation]
     assert not missing, f"add {missing[0]} to the nav in mkdocs.yml"
+
+
+def words(pages: list[Path]) -> int:
+    """As ``wc -w`` counts them."""
+    return sum(len(page.read_text("utf-8").split()) for page in pages)
+
+
+def test_the_guide_is_short() -> None:
+    (tab,) = re.findall(r"^  - Guide:\n((?:    .*\n)+)", (ROOT / "mkdocs.yml").read_text(), re.MULTILINE)
+    pages = [ROOT / "docs" / page for page in re.findall(r"\S+\.md", tab)]
+    assert set(ROOT.glob("docs/guide/*.md")) < set(pages)
+    assert words(pages) <= 12_000
+
+
+def test_the_site_is_short() -> None:
+    assert words([page for page in ROOT.glob("docs/**/*.md") if page.parent.name != "api"]) <= 55_000
