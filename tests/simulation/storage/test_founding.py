@@ -7,6 +7,8 @@ import pytest
 from barrel_p2p import Refused, StateUnavailable, StoreError, call, entity
 from barrel_p2p.distribution.connect.connections import Connections
 from barrel_p2p.membership.joining.redials import MAX_DIALLERS
+from barrel_p2p.storage.embedded import wire
+from barrel_p2p.storage.embedded.roster.messages import Hello
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.testing.world import World
 from harness.internals import service_of
@@ -252,6 +254,21 @@ async def test_empty_nodes_behind_a_partition_found_nothing(world):
 
 @pytest.mark.slow
 @story
+async def test_news_of_a_save_never_travels_without_the_id_of_its_cluster(world, monkeypatch):
+    """After a partition, a host with another id would take that save for its own cluster's, and stay apart for good."""
+    sent = []
+    encode = wire.encode
+    monkeypatch.setattr(wire, "encode", lambda message: sent.append(message) or encode(message))
+    hosts = await new_hosts(world, 3, auto_init=False)
+    await asyncio.sleep(5)
+    await hosts[0].run(hosts[0].node.entities.init)
+    assert await ask(hosts[0], "first", timeout=25) == [["first"]] * len(KEYS)
+    ids = {message.cluster for message in sent if isinstance(message, Hello) and message.status.has_saved}
+    assert ids == {service_of(hosts[0].node, EmbeddedStore).known.cluster.final_value}
+
+
+@pytest.mark.slow
+@story
 async def test_a_partition_just_after_init_leaves_one_history(world):
     hosts = await new_hosts(world, 3, auto_init=False)
     await asyncio.sleep(5)
@@ -361,11 +378,13 @@ def test_three_new_hosts_survive_their_founder_from_the_first_sign_of_life(seed,
 
 
 def test_hosts_that_register_together_save_before_a_second_has_passed():
-    """Each of them is still opening its file when the first inquiry comes."""
+    """The slower ones are still opening their files when the first inquiry comes."""
 
     async def register_and_save(world):
         hosts = await world.cluster(3)
         await asyncio.sleep(10)
+        for host in hosts[1:]:
+            host.disk.delay = 0.01
         began = world.now
         await asyncio.gather(*(host.run(app, host.node) for host in hosts))
         assert await ask(hosts[0], "first") == [["first"]] * len(KEYS)

@@ -69,10 +69,18 @@ class EmbeddedStore(PeerListener, NodeService):
         driver = RosterDriver(
             self._context, self._membership.table, kind, copies=copies, serves_alone=serves_alone, describe=describe
         )
-        driver.cluster_id = lambda: self.known.cluster.final_value
+        driver.cluster_id = lambda: self._id_for_hellos(has_saved=driver.machine.record.has_saved)
         founding = Founding(driver, self.known, self._membership, self._joining)
         self.kinds[kind] = KindStore(driver, founding, changed)
         return self.kinds[kind]
+
+    def _id_for_hellos(self, *, has_saved: bool) -> str:
+        """The id becomes final only after the first save. But news of that save must not travel without the id.
+
+        A host with another id would take the save for one of its own cluster, and make its own id final too.
+        """
+        cluster = self.known.cluster
+        return cluster.value if has_saved else cluster.final_value
 
     async def stop(self) -> None:
         self._context.serve(wire.SERVICE, None)
