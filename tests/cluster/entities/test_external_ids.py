@@ -1,10 +1,12 @@
-"""One key gets very many external ids while its hosts are killed. ``TEST_IDS=100000`` gives it more, and ``-s`` shows
-what its first and its last calls cost."""
+"""One key gets very many external ids while its hosts are killed.
+
+``TEST_IDS=100000`` gives it more. ``-s`` shows what its calls then cost, beside the first ones of another key.
+"""
 
 import asyncio
 import os
 import time
-from statistics import mean
+from collections import Counter
 
 import pytest
 
@@ -14,7 +16,7 @@ from harness.waiting import until
 
 IDS = int(os.environ.get("TEST_IDS", "1500"))
 KILLS = max(2, IDS // 10_000)
-SAMPLE = IDS // 50
+SAMPLE = IDS // 50  # The two keys take turns, so the load of the machine slows both alike.
 NAMES = ["ann", "bob", "eve"]
 
 
@@ -23,7 +25,7 @@ NAMES = ["ann", "bob", "eve"]
 async def test_each_retry_gets_its_first_reply(tmp_path):
     async with new_cluster(tmp_path, limit=120 + IDS // 50) as cluster:
         contacts = [f"{name}@127.0.0.1" for name in NAMES]
-        caller, hosts, seconds = await cluster.node("caller", contact_nodes=contacts), {}, []
+        caller, hosts, counts = await cluster.node("caller", contact_nodes=contacts), {}, []
 
         async def start(name):
             host = hosts[name] = await cluster.member(name, contact_nodes=contacts)
@@ -31,14 +33,14 @@ async def test_each_retry_gets_its_first_reply(tmp_path):
 
         async def kill_owners():
             for kill in range(1, KILLS + 1):
-                await until(lambda kill=kill: len(seconds) >= kill * IDS // (KILLS + 1), 600)
+                await until(lambda kill=kill: len(counts) >= kill * IDS // (KILLS + 1), 600)
                 name = caller.entities.owner(Tally, "hot").partition("@")[0]
                 await hosts[name].kill()
                 await until(lambda host=hosts[name]: host.name not in caller.nodes(), 60)
                 await start(name)
 
-        def add(request_id):
-            return Tally.ref("hot", timeout=100, request_id=request_id).add()
+        def add(request_id, key="hot"):
+            return Tally.ref(key, timeout=100, request_id=request_id).add()
 
         for name in NAMES:
             await start(name)
@@ -46,11 +48,17 @@ async def test_each_retry_gets_its_first_reply(tmp_path):
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(kill_owners())
             for number in range(IDS):
+                counts.append(await add(number))
+        assert counts == list(range(1, IDS + 1))
+
+        owner, seconds = caller.entities.owner, Counter()
+        new = next(key for key in range(100) if owner(Tally, key) == owner(Tally, "hot"))
+        for number in range(IDS, IDS + SAMPLE):
+            for key in "hot", new:
                 began = time.perf_counter()
-                assert await add(number) == number + 1
-                seconds.append(time.perf_counter() - began)
-        for number in range(IDS):
-            assert await add(number) == number + 1
-        assert await add("new") == IDS + 1
-        first, last = mean(seconds[SAMPLE : 2 * SAMPLE]), mean(seconds[-SAMPLE:])
-        print(f"early calls took {1000 * first:.2f} ms, and the last ones {1000 * last:.2f} ms")
+                await add(number, key)
+                seconds[key] += time.perf_counter() - began
+        print(f"its calls cost {seconds['hot'] / seconds[new]:.2f} times the first {SAMPLE} of another key")
+
+        assert [await add(number) for number in range(IDS)] == counts
+        assert await add("new") == IDS + SAMPLE + 1
