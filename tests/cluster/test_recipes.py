@@ -18,6 +18,7 @@ import pytest
 
 import barrel_p2p
 from barrel_p2p import spawn, whereis
+from barrel_p2p.node.config import load
 from barrel_p2p.testing import LocalCluster
 from harness.internals import service_behind
 from harness.paths import ROOT
@@ -225,6 +226,15 @@ def test_options_come_from_a_file() -> None:
     Path("node.toml").write_text('cluster_secret_file = "cluster-secret"\ndata_dir = "alice"')
     asyncio.run(run(block("reference/configuration.md", "node.toml")))
     assert Path("alice/keys").exists()
+
+
+def test_a_web_server_starts_with_the_configuration_of_the_guide() -> None:
+    (text,) = re.findall(r"```toml\n(.*?)```", (ROOT / "docs/guide/production.md").read_text(), re.DOTALL)
+    Path("node.toml").write_text(text)
+    here = {"listen_port": 0, "contact_nodes": [], "data_dir": "shop"}
+    node = barrel_p2p.Node("shop@127.0.0.1", **load("node.toml") | here)
+    asyncio.run(run("async with node: pass", node=node))
+    assert Path("shop/keys").exists()
 
 
 #: These blocks change their interpreter or need a main module. Each is followed by lines that check it.
