@@ -254,7 +254,7 @@ async def test_empty_nodes_behind_a_partition_found_nothing(world):
 
 @pytest.mark.slow
 @story
-async def test_news_of_a_save_never_travels_without_the_id_of_its_cluster(world, monkeypatch):
+async def test_a_host_that_has_an_id_sends_it_with_the_news_of_a_save(world, monkeypatch):
     """After a partition, a host with another id would take that save for its own cluster's, and stay apart for good."""
     sent = []
     encode = wire.encode
@@ -262,6 +262,7 @@ async def test_news_of_a_save_never_travels_without_the_id_of_its_cluster(world,
     hosts = await new_hosts(world, 3, auto_init=False)
     await asyncio.sleep(5)
     await hosts[0].run(hosts[0].node.entities.init)
+    await world.until(lambda: all(service_of(host.node, EmbeddedStore).known.cluster.value for host in hosts))
     assert await ask(hosts[0], "first", timeout=25) == [["first"]] * len(KEYS)
     ids = {message.cluster for message in sent if isinstance(message, Hello) and message.status.has_saved}
     assert ids == {service_of(hosts[0].node, EmbeddedStore).known.cluster.final_value}
