@@ -168,16 +168,21 @@ class Syncing:
             if outcome == "failed":
                 progress.failed.append(peer)
                 return
-            covered = [peer]
-            if outcome == "complete":  # The peer names no copies, but says that it lacks nothing.
-                covered += untried
-            elif isinstance(outcome, MapPulled):
-                covered += filter(self._table.alive, outcome.covered)
+            covered = [peer, *self._also_covered(outcome, untried)]
             progress.merged.update(covered)
             progress.replica.tell(CopiesMerged(covered))
             has_advanced = not progress.merged.isdisjoint(untried)
             if has_advanced or last_resort not in self.sources(progress.name):
                 return
+
+    def _also_covered(self, outcome: Outcome, untried: list[Atom]) -> list[Atom]:
+        """The further sources that count as merged after a successful pull."""
+        match outcome:
+            case MapPulled():  # The answer names the copies that its sender has merged.
+                return [node for node in outcome.covered if self._table.alive(node)]
+            case "complete":  # The peer names no copies, but says that it lacks nothing.
+                return untried
+        return []
 
     async def _copy_from(self, replica: ReplicaDriver, peer: Atom) -> Outcome:
         """Pull, and let a connection close again that only this pull has needed."""
@@ -214,7 +219,8 @@ class Syncing:
         half_copied = replica.machine.incomplete_from
         lost = [] if half_copied is None else [half_copied]
         holders = self._holders.of(name)
-        if all(self._table.is_gone(self._table[node]) for node in holders):
+        has_living_holder = any(not self._table.is_gone(self._table[node]) for node in holders)
+        if not has_living_holder:
             lost += holders + self._holders.lost(name)
         if lost:
             log.warning("the map %s may lack entries, because the copy on %s is out of reach", name, lost[0])
@@ -238,14 +244,23 @@ class Syncing:
     def sources(self, name: Atom) -> list[Atom]:
         """The other nodes that may have entries of a map, and that aren't gone."""
         holders = self._holders.of(name)
-        # Clients deliver their writes to members. So they count only if no member has the map.
-        known = self._members_among(holders) or holders
-        # The program's own message may have overtaken the news that its sender has opened the map.
-        neighbours = self._members_among(self._overlay.responsive) if holders else self._overlay.responsive
-        members = dict.fromkeys([*self._table.members(), *self._members_among(self._overlay.linked)])
-        possible = [node for node in members if self.is_near(node) or self._holders.is_unknown(node)]
-        nodes = dict.fromkeys([*known, *neighbours, *possible])
+        nodes = dict.fromkeys([*self._known_sources(holders), *self._possible_sources(holders)])
         return [node for node in nodes if node != self._kernel.name and not self._is_gone(node, holders)]
+
+    def _known_sources(self, holders: list[Atom]) -> list[Atom]:
+        """Clients deliver their writes to members. So they count only if no member has the map."""
+        return self._members_among(holders) or holders
+
+    def _possible_sources(self, holders: list[Atom]) -> list[Atom]:
+        """The nodes that may have opened the map, although the cluster doesn't list them as its holders.
+
+        The news of that may still be under way from any node that talks to this one. Erlang nodes send no such news.
+        """
+        neighbours = self._overlay.responsive
+        if holders:  # As above, clients count only as the last resort.
+            neighbours = self._members_among(neighbours)
+        members = dict.fromkeys([*self._table.members(), *self._members_among(self._overlay.linked)])
+        return [*neighbours, *(node for node in members if self.is_near(node) or self._holders.is_unknown(node))]
 
     def _members_among(self, nodes: Iterable[Atom]) -> list[Atom]:
         return [node for node in nodes if not self._table[node].is_client]
