@@ -90,7 +90,8 @@ def _find_app(paths: str, source: str) -> App:
         raise Usage(f"{source}: {others[0]} is no subclass of Entity, and only such classes can be listed together")
     app: App = found[path]
     if not inspect.iscoroutinefunction(app):
-        raise Usage(f"{source}: {path} must be an `async def {path.partition(':')[2]}(node)`, not {app!r:.60}")
+        name = path.partition(":")[2]
+        raise Usage(f"{source}: {path} must be an `async def {name}(node)`, not {app!r:.60}. Or name an Entity's class")
     return app
 
 

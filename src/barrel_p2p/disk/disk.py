@@ -60,6 +60,9 @@ class Disk(Protocol):
     def worker(self) -> Worker:
         """Return a new worker. A store that a worker has opened belongs to that worker."""
 
+    def is_full(self) -> bool:
+        """Whether a store has found the disk full, and there is no room yet."""
+
     def watch(self, changed: Callable[[str | None], None]) -> None:
         """Refuse all writes while a file is gone, until ``close``. ``changed`` gets the reason, and None at its end."""
 
@@ -130,6 +133,11 @@ class LocalDisk:
 
     def worker(self) -> Worker:
         return LocalWorker()
+
+    def is_full(self) -> bool:
+        if self._reserve.is_short:
+            self._reserve.take()
+        return self._reserve.is_short
 
     def watch(self, changed: Callable[[str | None], None]) -> None:
         self._next_look = asyncio.get_running_loop().call_later(WATCH_S, self._look, changed)

@@ -58,8 +58,10 @@ class MapBackup:
         except ValueError as error:
             raise Refused(f"the map {opened.name} refuses the key {shown(key, 200)} of the backup: {error}") from None
 
-    async def sync(self) -> None:
+    async def catch_up(self) -> None:
         await self._map.synced()
+
+    async def flush(self) -> None:
         assert self._map._file is not None
         self._map._file.complete()
         await self._map._file.sync()

@@ -111,6 +111,8 @@ def _of_the_node(node: Node, metrics: Mapping[str, Metric]) -> Iterator[Finding]
     name = str(node.name)
     if not node.ready:
         yield from (Finding("unready", name, reason) for reason in node._unready_reasons())
+    if node._kernel.disk.is_full():
+        yield Finding("disk fails", name, "its disk is full: free some space there, or enlarge it")
     for kind, store in node._service(EmbeddedStore).kinds.items():
         if store.repair.is_behind():
             yield Finding("behind", name, "it catches up with the other replicas", kind)

@@ -9,11 +9,12 @@ from barrel_p2p.support.reason_text import reason_text
 
 LONGER_TIMEOUT: Final = "To wait longer, pass timeout=SECONDS to at(), ref() or call()"
 _USE_REFUSED: Final = "If callers should catch this error, raise barrel_p2p.Refused in the method instead"
+_OF_STORES: Final = ("StoreError", "StaleEpoch")  # The method has not chosen to raise these.
 
 
 def crash_text(reason: Any) -> str:
     """Why a call has failed. Its caller may have expected to catch the method's own exception."""
     match reason:
-        case tuple((tuple((tag, _, _)), _)) if is_word(tag, EXCEPTION):
+        case tuple((tuple((tag, name, _)), _)) if is_word(tag, EXCEPTION) and not is_word(name, *_OF_STORES):
             return f"{reason_text(reason)}. {_USE_REFUSED}"
     return reason_text(reason)

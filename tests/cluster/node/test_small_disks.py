@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from barrel_p2p import BarrelError, Entity, Node, StoreError, method
+from barrel_p2p.observe.crawl import Source, look
 from harness.net.wire import skip_without_namespaces
 
 pytestmark = pytest.mark.slow
@@ -45,6 +46,10 @@ def fill(leave):
         file.truncate(max(file.tell() - leave, 0))
 
 
+async def problems(a):
+    return [each["what"] for each in (await look(Source.within(a), []))["problems"] if each["what"] != "blocking"]
+
+
 async def the_log_of_a_small_map_never_blocks_it():
     async with node() as a:
         load = a.maps.open("load", persist=True)
@@ -62,11 +67,13 @@ async def a_map_that_fills_its_disk_can_remove_keys_and_grows_again_with_the_dis
         with pytest.raises(StoreError, match="full"):
             for key in range(1000):
                 files[key] = STATE
+        assert await problems(a) == ["disk fails"]
         count = len(files)
         for key in range(10):
             del files[key]
         files["new"] = STATE
         os.remove("disk/filler")
+        assert await problems(a) == []
         files.update(dict.fromkeys(range(count + 20), STATE))
 
 

@@ -475,6 +475,16 @@ async def test_what_cannot_be_read_fails_the_backup(world, tmp_path):
 
 
 @story
+async def test_a_full_disk_that_has_refused_a_write_is_backed_up(world, tmp_path):
+    shop, (host,), ops = await open_shop(world, tmp_path, 1)
+    await shop.fill(host, due_s=1000)
+    host.fill_disk(100)
+    await ops.host.run(lambda: ops.host.node.maps.open("settings").update(late=1))
+    await asyncio.sleep(5)
+    assert (await ops.back_up()).parts["settings"] == (len(SETTINGS) + 1, 0)
+
+
+@story
 async def test_a_backup_goes_on_without_a_member_that_has_just_died(world, tmp_path):
     shop, hosts, ops = await open_shop(world, tmp_path)
     await shop.fill(hosts[0])

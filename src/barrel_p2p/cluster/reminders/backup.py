@@ -59,9 +59,11 @@ class ReminderBackup:
                 raise Refused(f"the reminders of the backup find no room: {error}") from None
         return kept, differing
 
-    async def sync(self) -> None:
+    async def catch_up(self) -> None:
         """Reminders from before the start of this node may have fired elsewhere. A lone node can't find out."""
         await wait_until(lambda: not self._runner.has_old, POLL_S, ALONE_S)
+
+    async def flush(self) -> None:
         await self._copy.sync()
 
 

@@ -185,13 +185,15 @@ class WriteTable(Struct, frozen=True, tag="write table"):
 
 
 class SyncTable(Struct, frozen=True, tag="sync table"):
-    """Answer when the node's copy has caught up with the other copies, and is on its disk.
+    """Answer when the node's copy has caught up with the other copies.
 
     ``sources``: it also merges the copies of these nodes, whose latest writes may still be on their way.
+    ``flushes``: the copy must be on its disk too. A backup doesn't ask for that, so that it works on a full disk.
     """
 
     name: str | None
     sources: tuple[Annotated[str, Meta(max_length=255)], ...] = ()
+    flushes: bool = False
 
 
 PageRequest = Scan | RestoreAll | ReleaseAll | EvictAll

@@ -184,6 +184,9 @@ class SimulatedDisk(Checkpoints):
     def worker(self) -> Worker:
         return _Worker(self._drive)
 
+    def is_full(self) -> bool:
+        return self._drive.full
+
     def watch(self, changed: Callable[[str | None], None]) -> None:
         pass  # A drive loses no file while its node runs.
 

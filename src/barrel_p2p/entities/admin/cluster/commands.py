@@ -204,8 +204,9 @@ async def restore(
                 done += len(page)
                 kept += result.count
                 seen.advanced(done, sizes[part])
+            storing = wire.SyncTable(part.table, (str(nodes[0]),), flushes=True)
             for some in batched(nodes, AT_ONCE):
-                await together(admin.ask_node(each, wire.SyncTable(part.table, (str(nodes[0]),))) for each in some)
+                await together(admin.ask_node(each, storing) for each in some)
             progress.finished(part, done - kept, kept)
 
         async with pause.held(progress.waiting):

@@ -99,8 +99,8 @@ class Member:
                 return wire.Result(entries=entries, cursor=cursor)
             case wire.WriteTable():
                 return await self._write(request)
-            case wire.SyncTable(name, sources):
-                await self._sync(name, sources)
+            case wire.SyncTable(name, sources, flushes):
+                await self._sync(name, sources, flushes=flushes)
                 return wire.Result()
 
     def _inventory(self) -> wire.Inventory:
@@ -149,7 +149,7 @@ class Member:
             keys += differing
         return wire.Result(count=count, keys=tuple(keys))
 
-    async def _sync(self, name: str | None, sources: Sequence[str]) -> None:
+    async def _sync(self, name: str | None, sources: Sequence[str], *, flushes: bool) -> None:
         table = self._table(name)
         copy = f"the copy of {'the reminders' if name is None else f'the map {name}'} on {self._context.name}"
         for source in sources:
@@ -157,6 +157,8 @@ class Member:
                 raise Refused(f"{copy} may lack entries, because {source} doesn't answer. Check the network")
         try:
             async with self._context.timeout(SYNC_S):
-                await table.sync()
+                await table.catch_up()
         except TimeoutError:
             raise Refused(f"{copy} has not caught up within {SYNC_S:g} s. Check the network") from None
+        if flushes:
+            await table.flush()
