@@ -135,7 +135,8 @@ class Syncing:
 
         The step is never ``JOIN``: that source may have been all of the cluster, and then no join would come.
         """
-        may_be_cut_off = not self._overlay.responsive and not self._table[source].has_exited
+        hears_nobody = not self._overlay.responsive  # So the fault may be this node's.
+        may_be_cut_off = hears_nobody and not self._table[source].has_exited
         if may_be_cut_off and source not in progress.merged:  # It only seems gone, so the rest is still due.
             return self._step_towards(progress, missing=[source])
         return self._step_towards(progress, missing=[])  # The rest has gone with it, and ``_finish`` warns.

@@ -19,6 +19,7 @@ until all are SETTLED. An attempt covers all nodes that are due at its beginning
     3. read    ``ets:tab2list(global_names)``: the node's names
     4. greet   ``new_nodes`` and ``in_sync``: the node knows this one from now on, and sends it each change
     5. merge   take its names, resolve clashes, and ``register`` our names there
+    6. end     unlock, and keep the channels to those nodes open
 
 A node that doesn't answer in time, or a lock that is refused, leaves work for another attempt after a random pause.
 Any node becomes DUE again when it has forgotten this one (``remove_connection``), or has met further Erlang nodes. Its
@@ -273,11 +274,12 @@ class Joins:
         """As in OTP, the node with the smaller name runs its function. If it fails to, the peer's process wins."""
         core = self._core
         number = core.number()
+        # As in OTP, the function gets the other node's process first, and then that of the node that runs it.
         if theirs.node < core.me and theirs.node in core.erlang:
             core.emit(Resolve(number, theirs.node, method, ours.name, ours.pid, theirs))
         else:
             core.emit(Resolve(number, core.me, ours.method, ours.name, theirs, ours.pid))
-        verdicts = await Answers(missing={number: core.me})
+        verdicts = await Answers(missing={number: core.me})  # This node reports the verdict, wherever it was made.
         return verdicts.get(core.me, theirs)
 
     async def _give_names(self, node: Atom, rows: list[Row]) -> None:

@@ -42,7 +42,8 @@ class Table(Protocol):
     def restore(self, entries: list[Entry], *, overwrites: bool) -> tuple[int, list[bytes]]:
         """Return the number of keys that keep their values, and those of them whose values differ."""
 
-    async def sync(self) -> None: ...
+    async def catch_up(self) -> None: ...
+    async def flush(self) -> None: ...
 
 
 class Member:
