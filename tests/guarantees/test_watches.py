@@ -328,6 +328,7 @@ async def test_all_readers_share_one_time_slice_in_each_turn_and_take_turns(clus
 async def test_the_watches_of_a_group_list_its_members_once(node):
     for _ in range(100):
         node.groups.join("room", await GenServer.start())
+    node.groups.join("room", node.groups.members("room")[0])  # With a repeated member, listing takes countable calls.
     watches = [node.groups.watch("room") for _ in range(100)]
     first = await work_of_async(anext(watches[0]))
     second = await work_of_async(anext(watches[1]))

@@ -100,8 +100,14 @@ FILES = (
     "unit/term/test_containers.py",
     "unit/term/test_what_travels.py",
 )
-#: It searches the library's source for a decorator, so it is no program.
-READS_THE_SOURCE = "cluster/node/test_thread_reads.py::test_each_method_for_any_thread_has_a_row"
+#: These are no programs. They read the library's source, count its function calls, or count the replies in a record.
+READ_INTERNALS = (
+    "cluster/node/test_thread_reads.py::test_each_method_for_any_thread_has_a_row",
+    "guarantees/test_watches.py::test_the_watches_of_a_group_list_its_members_once",
+    "simulation/atomic/test_atomic_calls.py::test_a_key_remembers_its_last_outside_ids_and_makes_a_rush_wait",
+    "simulation/atomic/test_atomic_calls.py::test_a_caller_keeps_its_reply_when_another_one_with_its_id_is_done",
+    "simulation/atomic/test_atomic_rules.py::test_the_work_for_a_call_does_not_grow_with_the_ids_of_its_key",
+)
 #: It makes the changelog's change for the first start of simulated hosts.
 SINGLE_HOSTS = "tests/harness/single_hosts.py"
 #: It implements the internal interface between a runtime and its network, so it must match today's code.
@@ -111,7 +117,7 @@ NETWORK = "tests/harness/process/processes.py"
 if __name__ == "__main__":
     files = [f"tests/{file}" for file in FILES]
     excused = [test for each in BREAKS for test in each.tests]
-    excluded = [f"--deselect=tests/{test}" for test in (READS_THE_SOURCE, *excused)]
+    excluded = [f"--deselect=tests/{test}" for test in (*READ_INTERNALS, *excused)]
     # The release's sources are in its folder src, which is not on the path. So this Python imports today's code.
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-p", "harness.single_hosts"]
     command += [*files, *excluded, *sys.argv[1:]]
