@@ -8,10 +8,9 @@ import os
 import sys
 import threading
 from collections.abc import AsyncIterable, Callable, Coroutine
-from concurrent.futures import CancelledError, Future
-from contextlib import suppress
+from concurrent.futures import Future
 from contextvars import Context, copy_context
-from typing import Any, Final, Generic, Self, TypeVar, Unpack
+from typing import Any, Final, Self, TypeVar, Unpack
 
 from barrel_p2p.errors import ConfigError, FlushError
 from barrel_p2p.node.client import JOIN_S, await_services_and_groups
@@ -21,7 +20,6 @@ from barrel_p2p.node.node import Node
 from barrel_p2p.process.call import call, cast
 from barrel_p2p.process.current import current
 from barrel_p2p.support.private_frames import private_frames
-from barrel_p2p.support.tasks import start_task
 from barrel_p2p.support.threads import make_way, start_without_context
 from barrel_p2p.support.waiting import wait_until
 
@@ -153,10 +151,22 @@ class Client:
 
     def _wait(self, work: Callable[[Node], Coroutine[Any, Any, Result]], thread: _NodeThread | None = None) -> Result:
         thread = thread or self._running()
-        while (request := thread.submit(work)) is None:
+        has_resumed = False
+
+        async def work_and_make_way(node: Node) -> Result:
+            try:
+                return await work(node)
+            finally:  # other coroutines may keep the client's loop busy
+                make_way(lambda: has_resumed)
+
+        while (future := thread.submit(work_and_make_way)) is None:
             thread.close()  # another thread has begun this
             thread = self._running()
-        return request.result()
+        try:
+            return future.result()
+        finally:
+            has_resumed = True
+            future.cancel()  # if a signal handler has raised an exception
 
 
 class _AdapterClient(Client):
@@ -182,7 +192,6 @@ class _NodeThread(threading.Thread):
         self._loop: asyncio.AbstractEventLoop | None = None  # while it takes work
         self._closing = asyncio.Event()
         self._loop_thread: int | None = None
-        self._waking = _WakingCallers()
         self.loss: FlushError | None = None  # which the end of the node has raised
 
     def begin(self) -> None:
@@ -220,7 +229,7 @@ class _NodeThread(threading.Thread):
         elif error is not None:
             raise error
 
-    def submit(self, work: Callable[[Node], Coroutine[Any, Any, Result]]) -> _Request[Result] | None:
+    def submit(self, work: Callable[[Node], Coroutine[Any, Any, Result]]) -> Future[Result] | None:
         """Start work on the event loop. Return None if the node stops."""
         self._refuse_own_thread()
         context = copy_context()  # with the caller's trace, but without its process
@@ -228,7 +237,7 @@ class _NodeThread(threading.Thread):
         with self._lock:
             if self._loop is None:
                 return None
-            return _Request(work(self.started.result()), self._loop, context, self._waking)
+            return context.run(asyncio.run_coroutine_threadsafe, work(self.started.result()), self._loop)
 
     def close(self) -> None:
         self._refuse_own_thread()
@@ -245,83 +254,6 @@ class _NodeThread(threading.Thread):
     def _refuse_own_thread(self) -> None:
         if threading.get_ident() == self._loop_thread and self.is_alive():
             raise ConfigError("a coroutine of this client would wait for itself: use `await call(...)` within run")
-
-
-class _Request(Generic[Result]):
-    """A coroutine that runs on the loop of another thread.
-
-    It does the job of ``run_coroutine_threadsafe``, whose chained futures and conditions cost as much as a remote call.
-    """
-
-    def __init__(
-        self,
-        work: Coroutine[Any, Any, Result],
-        loop: asyncio.AbstractEventLoop,
-        context: Context,
-        waking: _WakingCallers,
-    ) -> None:
-        self._loop = loop
-        self._waking = waking
-        self._has_resumed = False
-        self._running = threading.Lock()  # held until the task is done
-        self._running.acquire()
-        self._task: asyncio.Task[Result]
-        loop.call_soon_threadsafe(self._begin, work, context=context)
-
-    def result(self) -> Result:
-        """Block until the coroutine ends. Cancel it if a signal handler raises an exception meanwhile."""
-        try:
-            self._running.acquire()
-        except BaseException:
-            with suppress(RuntimeError):  # The loop is closed.
-                self._loop.call_soon_threadsafe(self._cancel)
-            raise
-        finally:
-            self._has_resumed = True
-            self._waking.discard(self)
-        if self._task.cancelled():
-            raise CancelledError  # That of asyncio is no ``Exception``, and blocking code doesn't expect it.
-        return self._task.result()
-
-    def _begin(self, work: Coroutine[Any, Any, Result]) -> None:
-        self._task = start_task(work, self._loop)
-        self._task.add_done_callback(self._end)
-
-    def _cancel(self) -> None:
-        self._task.cancel()
-
-    def _end(self, task: asyncio.Task[Result]) -> None:
-        if not task.cancelled():
-            task.exception()  # The caller may have left, and asyncio would log the error.
-        self._waking.add(self)
-        if self._has_resumed:  # by an exception
-            self._waking.discard(self)
-        self._running.release()
-
-
-class _WakingCallers:
-    """Makes way for the threads whose results are ready, because other coroutines may keep the loop busy.
-
-    All requests share one timer. A timer for each would add a fifth to the cost of a call.
-    """
-
-    def __init__(self) -> None:
-        self._requests: set[object] = set()
-        self._makes_way = False
-
-    def add(self, request: object) -> None:
-        """Call it on the event loop."""
-        self._requests.add(request)
-        if not self._makes_way:
-            self._makes_way = True
-            make_way(self._have_resumed, backoff=0)
-
-    def discard(self, request: object) -> None:
-        self._requests.discard(request)
-
-    def _have_resumed(self) -> bool:
-        self._makes_way = bool(self._requests)
-        return not self._makes_way
 
 
 async def _await_cluster(node: Node) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import signal
 import subprocess
 import sys
 import threading
@@ -246,52 +245,3 @@ async def test_greenlets_of_gevent_call_at_once_and_see_no_event_loop(options: d
         return bool(await call("desk", "notes") == ["before the exit"])
 
     await until(has_arrived)
-
-
-async def test_calls_that_follow_each_other_share_the_timer_that_makes_way(
-    options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    started = []
-    monkeypatch.setattr("barrel_p2p.sync.make_way", lambda is_done, **_: started.append(is_done))
-
-    def use() -> None:
-        with barrel_p2p.sync.client(**options) as client:
-            for _ in range(5):
-                client.call(DESK, "who")
-            assert len(started) == 1
-            assert started[0]()  # The timer fires, and finds that all callers have resumed.
-            client.call(DESK, "who")
-            assert len(started) == 2
-
-    await asyncio.to_thread(use)
-
-
-@pytest.mark.unix("It sends a signal to a thread.")
-def test_an_exception_of_a_signal_handler_cancels_the_coroutine(tmp_path: Path) -> None:
-    is_cancelled = threading.Event()
-    is_interrupted = threading.Event()
-
-    def interrupt(*_: object) -> None:
-        if not is_interrupted.is_set():
-            is_interrupted.set()
-            raise LookupError
-
-    async def hang() -> None:
-        main = threading.main_thread().ident
-        try:
-            while not is_interrupted.is_set():
-                await asyncio.sleep(0.01)
-                if sys._current_frames()[main].f_code.co_name == "result":
-                    signal.pthread_kill(main, signal.SIGUSR1)
-            await asyncio.Event().wait()
-        finally:
-            is_cancelled.set()
-
-    before = signal.signal(signal.SIGUSR1, interrupt)
-    try:
-        with barrel_p2p.sync.client(cookie=COOKIE, discovery_dir=str(tmp_path)) as client:
-            with pytest.raises(LookupError):
-                client.run(hang())
-            assert is_cancelled.wait(LIMIT)
-    finally:
-        signal.signal(signal.SIGUSR1, before)

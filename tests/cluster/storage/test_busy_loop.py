@@ -90,7 +90,7 @@ def test_the_loop_of_a_client_makes_way_for_its_caller(starved, monkeypatch, tmp
 
     def submit_starved(thread, work):
         future = submit(thread, work)
-        return SimpleNamespace(result=starved(future.result))
+        return SimpleNamespace(result=starved(future.result), cancel=future.cancel)
 
     monkeypatch.setattr(sync._NodeThread, "submit", submit_starved)
     with sync.client(cookie="secret", discovery_dir=tmp_path) as client:
