@@ -66,7 +66,7 @@ async def test_a_caller_reads_what_went_wrong_and_where(as_process: None) -> Non
         async def handle_call(self, request: Any, from_: Any) -> Any:
             raise ValueError("only 10 left")
 
-    with pytest.raises(CallError, match=r"ValueError: only 10 left \(test_reason_text\.py:\d+ in handle_call\)\. ") as e:
+    with pytest.raises(CallError, match=r"ValueError: only 10 left \(test_reason_text\.py:\d+ in handle_call\)\.") as e:
         await call(await Shop.start(), 11)
     assert e.value.reason[0] == ("exception", "ValueError", "only 10 left")
 

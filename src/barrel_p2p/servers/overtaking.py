@@ -49,8 +49,8 @@ def put_back_if_behind(loop: ServerLoop, slow: SlowCallers, message: Any, can_ru
 
 def _may_follow_deferred_call(loop: ServerLoop, slow: SlowCallers, message: Any) -> bool:
     if not is_call(message):
-        is_from_this_node = loop.process.is_from_timer(message) or is_probe(message)
-        return not is_from_this_node
+        is_timer_or_probe = loop.process.is_from_timer(message) or is_probe(message)
+        return not is_timer_or_probe
     caller, tag = message[1]
     return is_one_way(tag) and slow.has_calls_of(caller.node)
 
