@@ -514,9 +514,13 @@ class Plumtree(TableMachine[Event, Action]):
         return False
 
     def _announcer(self, entry: _Missing) -> str:
-        """Return the announcer that was asked longest ago, preferably one that is still a neighbour."""
-        linked = filter(self._is_neighbour, entry.announcers)
-        peer = next(linked, entry.announcers[0])
+        """Return the announcer that was asked longest ago, preferably one that is still a neighbour.
+
+        One that has a request already comes last, even if the others have announced later. It may not hear this node.
+        """
+        linked = list(filter(self._is_neighbour, entry.announcers))
+        free = [peer for peer in linked if peer not in entry.unanswered]
+        peer = (free or linked or entry.announcers)[0]
         entry.announcers.remove(peer)
         entry.announcers.append(peer)
         return peer

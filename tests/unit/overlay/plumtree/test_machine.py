@@ -286,6 +286,15 @@ def test_announcers_are_asked_in_turn_and_each_only_once() -> None:
     assert node.machine.missing == 0
 
 
+def test_a_later_announcer_is_asked_before_one_that_has_not_answered() -> None:
+    node = Node("a", lazy=("c", "d"))
+    node.receive("c", IHave(ONE))
+    node.fire("graft")
+    node.receive("d", IHave(ONE))
+    node.fire("graft")
+    assert node.sent == [("d", Graft(ONE))]
+
+
 @pytest.mark.parametrize("events", [[MessageReceived("c", IHave(ONE))], [PeerLost("c"), PeerUp("c")]])
 def test_an_announcer_is_asked_again_when_its_answer_can_no_longer_come(events: list[Event]) -> None:
     node = Node("a", lazy=("c",))
