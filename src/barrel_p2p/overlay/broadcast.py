@@ -30,6 +30,7 @@ from barrel_p2p.overlay.plumtree.machine import Plumtree, PlumtreeConfig, new_id
 from barrel_p2p.overlay.plumtree.wire import PROCESS, PlumtreeWire
 from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.subscribers import Subscribers
+from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.term.tolerance import passing_on
 from barrel_p2p.term.types import Atom
@@ -39,6 +40,7 @@ log = logging.getLogger("barrel_p2p.membership")
 BROADCAST = Atom("plumtree_broadcast")
 Handler = Callable[[Any, str | None], None]
 
+LATE_ANNOUNCEMENT_S = 0.2  # In this time, a broadcast reaches a silent peer's other neighbours.
 AROUND_BYTES = 100  # of a message beside its payload, roughly
 _LOSSES = {
     "overflow": "%s may miss broadcasts: half of send_hard_limit waits for it. Let their senders await now and then",
@@ -91,6 +93,7 @@ class BroadcastDriver(PeerDriver):
         super().__init__(self.machine, context, PROCESS)
         self._membership = membership
         self._is_silent = is_silent
+        self._late = Timers(context)
         # An entry stays until the channel's gate opens.
         self._gates: dict[str, Gate] = {}  # one for each busy channel that senders wait for
         self.wire = PlumtreeWire(context.name, context.codec)
@@ -101,6 +104,7 @@ class BroadcastDriver(PeerDriver):
 
     def stop(self) -> None:
         self.pacer.flush()
+        self._late.close()
         super().stop()
         self._loss_log.close()
 
@@ -216,6 +220,9 @@ class BroadcastDriver(PeerDriver):
             policy = self._tags.get(message.tag, _PROGRAM_TAG).policy
             if policy.is_urgent:
                 urgency = Urgency.ALWAYS
+            elif policy.needs_reverse_path and self._is_silent(peer):
+                self._announce_late(peer, message.id)
+                return
             else:
                 message = self._form_for(peer, message, policy)
         count = self._context.telemetry.count
@@ -232,10 +239,12 @@ class BroadcastDriver(PeerDriver):
             log.warning("%s misses a broadcast: %s", peer, error, extra={"peer": peer})
             count(GOSSIP_DROPPED, peer, "too_large")
 
+    def _announce_late(self, peer: Atom, id: bytes) -> None:
+        """A peer asks its first announcer. That should be another neighbour, since we may not hear the request."""
+        self._late.start((peer, id), LATE_ANNOUNCEMENT_S, self._send_message, peer, events.IHave(id))
+
     def _form_for(self, peer: Atom, message: events.Gossip, policy: TagPolicy) -> events.Gossip | events.IHave:
         """The broadcast, a part of it, or only its announcement."""
-        if policy.needs_reverse_path and self._is_silent(peer):
-            return events.IHave(message.id)
         channel = self._context.channel(peer)
         if channel is None:
             return message
