@@ -27,6 +27,7 @@ from barrel_p2p.entities.keys import LAYOUT_ROW
 from barrel_p2p.errors import Refused
 from barrel_p2p.maps.service import stored_name
 from barrel_p2p.support.blocks import asynccontextmanager
+from barrel_p2p.support.platform.shell import quoted
 from barrel_p2p.support.slices import batched
 from barrel_p2p.term.types import Atom
 
@@ -128,14 +129,14 @@ def _require_readable(cluster: Cluster, without: Collection[str]) -> None:
         if kind not in cluster.kinds and kind not in without:
             raise Refused(
                 f"the kind {kind!r} has saved states, but no living node hosts it. Start its hosts. If your program no "
-                f"longer has that kind, pass --without {kind}"
+                f"longer has that kind, pass --without {quoted(kind)}"
             )
     settled = {stored_name(name) for name in (*cluster.maps, *without)}.union(without)
     for name, nodes in cluster.all(lambda inventory: inventory.closed_maps).items():
         if name not in settled:
             raise Refused(
                 f"{nodes[0]} has a file of the map {name!r}, but no member has that map open with persist=True. Open "
-                f"it. If your program no longer has that map, call node.maps.delete, or pass --without {name}"
+                f"it. If your program no longer has that map, call node.maps.delete, or pass --without {quoted(name)}"
             )
 
 
