@@ -36,8 +36,13 @@ def of_states(story: Story, replies: dict[Peer, State | str], runs: list[Peer]) 
         if len(set(map(str, views.values()))) > 1:
             yield Violation(kind, f"the nodes differ: {views!s:.300}")
     for step in story.steps:
-        if step.verb == "remind" and not any(peer.events["fired", step.arguments[0]] for peer in runs):
+        if step.verb == "remind" and not any(_has_fired(peer, step.arguments[0]) for peer in runs):
             yield Violation("reminder", f"{step.arguments[0]} never fired")
+
+
+def _has_fired(peer: Peer, reminder: int) -> bool:
+    """An Erlang node reports ``unheard`` for a reminder that its library has fired before its program subscribed."""
+    return bool(peer.events["fired", reminder] or peer.events["unheard", reminder])
 
 
 def _of_state(story: Story, peer: Peer, state: State) -> Iterator[Violation]:
