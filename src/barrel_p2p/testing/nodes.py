@@ -164,6 +164,7 @@ class Nodes(Cluster[NodeMember]):
         self.users = Users(self)
         self.growth = Growth()
         self.options = dataclasses.asdict(self.config) | {
+            "auto_init": True,  # Simulated hosts aren't on loopback, and a scenario has no `barrel entities init`.
             "lease_ms": LEASE_MS,
             "net_ticktime_ms": int(network.detection[1] * 1000),
             "setup_timeout_ms": int(network.connect_timeout * 1000),

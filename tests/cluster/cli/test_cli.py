@@ -136,6 +136,15 @@ def test_sim_lists_and_runs_scenarios(shell: Shell) -> None:
 
 
 @pytest.mark.slow
+def test_sim_serves_entities_on_a_new_cluster(shell: Shell) -> None:
+    """Only a command shows this, because ``harness.single_hosts`` initializes the simulated hosts of a test."""
+    (shell.directory / "new.toml").write_text(
+        'name = "new"\nnodes = 3\nduration = 30.0\nquiet = 20.0\nservices = true\nchecks = ["served"]\n'
+    )
+    assert shell.run("sim", "new.toml").startswith("new: 3 nodes")
+
+
+@pytest.mark.slow
 def test_sim_says_what_is_wrong(shell: Shell) -> None:
     assert "nope is no scenario" in shell.run("sim", "nope", status=2)
     assert "at least 1" in shell.run("sim", "join", "--nodes", "0", status=2)
