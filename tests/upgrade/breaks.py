@@ -48,6 +48,10 @@ BREAKS = (
     ),
     Break("`global_.trans` with the requester"),
     Break("`await node.maps.aopen(name)`"),
+    Break(
+        "a field that is annotated with a `StrEnum`",
+        programs={"docs/reference/terms.md:104": ("repr(shirt.size)", "repr(shirt.size.value)")},
+    ),
     # Nodes and their options
     Break("a node without a secret, whose name"),
     Break("a node, client or command without a secret"),
@@ -140,7 +144,7 @@ BREAKS = (
     ),
     Break(
         "a lookup in a map with an `Atom`",
-        programs={"docs/reference/maps.md:113": ("load.get(node.name)", "load.get(str(node.name))")},
+        programs={"docs/reference/maps.md:113": ("node.name))  # prints: None", "str(node.name)))  # prints: 0.5")},
     ),
     Break(
         "a map that is opened after",

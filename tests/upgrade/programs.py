@@ -12,6 +12,7 @@ from upgrade.names import pages
 
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 COMPLETE = re.compile(r"\A# test_\w+\.py\n|^ *(asyncio|barrel_p2p)\.run\(.*\n\Z", re.MULTILINE)
+PRINTS = re.compile(r"# prints: (.*)")
 
 
 @dataclass(frozen=True)
@@ -28,13 +29,17 @@ class Program:
     files: dict[str, str]
     promised: list[str]
 
+    def stated(self) -> str:
+        """The output that its ``# prints:`` comments state."""
+        return "".join(f"{line}\n" for source in self.files.values() for line in PRINTS.findall(source))
+
     def code(self) -> tuple[str, ...]:
-        """Equal for programs that differ only in comments, docstrings and layout."""
+        """Equal for programs that state the same output, and differ only in comments, docstrings and layout."""
         trees = [ast.parse(source) for _, source in sorted(self.files.items())]
         for node in (node for tree in trees for node in ast.walk(tree)):
             if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
                 node.value.value = ""
-        return tuple(map(ast.dump, trees))
+        return (*map(ast.dump, trees), self.stated())
 
 
 def programs(tree: Path) -> Iterator[Program]:

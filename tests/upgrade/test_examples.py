@@ -7,6 +7,7 @@ as well.
 from __future__ import annotations
 
 import asyncio
+import doctest
 import json
 import os
 import re
@@ -117,7 +118,10 @@ def get(url: str | Request) -> str | None:
 
 def alone(stage: Stage) -> None:
     (name,) = stage.program.files
-    stage.run(*(("-m", "pytest", name) if name.startswith("test_") else (name,)))
+    printed = stage.run(*(("-m", "pytest", name) if name.startswith("test_") else (name,)))
+    if stated := stage.program.stated():
+        flags = doctest.ELLIPSIS | doctest.DONT_ACCEPT_TRUE_FOR_1
+        assert doctest.OutputChecker().check_output(stated, printed, flags), f"it stated\n{stated}but prints\n{printed}"
 
 
 def demo(stage: Stage) -> None:
