@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from _thread import get_ident
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext
+from functools import partial
 from typing import Any
 
 from barrel_p2p.distribution.context import ServiceContext
@@ -176,7 +177,7 @@ class Global:
             timeout: Seconds to wait. None waits for ever, as OTP does.
 
         Returns:
-            False if the resource is still locked after the retries, or this node still lacks its cluster.
+            False if the resource is still locked after the retries, or this node or its contact lacks its cluster.
 
         Raises:
             CallTimeout: The lock is not set.
@@ -186,7 +187,7 @@ class Global:
         check_lock(lock)
         if retries is not None and not (isinstance(retries, int) and retries >= 0):
             raise ValueError(f"retries must be None or a whole number from 0, not {retries!r:.80}")
-        async with self._names.deadline(f"the lock of {lock[0]!r}", timeout):
+        async with self._deadline_of_lock(lock, timeout):
             return await self._locks.acquire(lock, checked_nodes(nodes), retries)
 
     async def del_lock(self, lock: tuple[Any, Any], nodes: Iterable[str] | None = None) -> None:
@@ -213,8 +214,13 @@ class Global:
             advice = "call it inside `async with node.global_.trans(lock):`"
             raise TypeError(f"trans takes no function, unlike Erlang's global:trans: {advice}")
         chosen = checked_nodes(nodes)
-        deadline = self._names.deadline
-        return Transaction(self._turns, lock, chosen, lambda own: deadline(f"the lock of {lock[0]!r}", timeout, own))
+        return Transaction(self._turns, lock, chosen, partial(self._deadline_of_lock, lock, timeout))
+
+    def _deadline_of_lock(
+        self, lock: tuple[Any, Any], timeout: float | None, own_obstacles: Callable[[], list[str]] = list
+    ) -> AbstractAsyncContextManager[None]:
+        what = f"the lock of {lock[0]!r}"
+        return self._names.deadline(what, timeout, lambda: own_obstacles() + self._locks.obstacles())
 
 
 def _method(resolve: ResolveName | ResolveFunction) -> Any:

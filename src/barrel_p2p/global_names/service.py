@@ -32,10 +32,12 @@ class GlobalService(NodeService, Resolver):
 
     def __init__(self, kernel: Kernel, driver: GlobalDriver, names: MemberNames, locks: UserLocks) -> None:
         self._names = names
+        self._locks = locks
         self.api = Global(kernel, driver, names, locks)
         kernel.runtime.name_resolvers["global"] = self
 
     async def stop(self) -> None:
+        await self._locks.stop()
         await self._names.stop()
 
     def register_name(self, name: Any, pid: Pid) -> Awaitable[bool]:

@@ -12,6 +12,7 @@ from typing import Final
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import NoProc, NotInProcess
+from barrel_p2p.global_names.contacts import Contacts
 from barrel_p2p.global_names.core import AROUND_NAME, MAX_BYTES, is_storable
 from barrel_p2p.global_names.wire import GLOBAL, SERVER, LockId
 from barrel_p2p.membership.joining.attachment import keeps_locks
@@ -40,6 +41,14 @@ class UserLocks:
         self._membership = membership
         self._joining = joining
         self._held: dict[Pid, dict[Hashable, set[Atom]]] = {}  # the nodes of each lock, because members come and go
+        self._contacts = Contacts(context, membership, joining)
+
+    async def stop(self) -> None:
+        await self._contacts.stop()
+
+    def obstacles(self) -> list[str]:
+        """For the text of a timeout."""
+        return self._contacts.obstacles()
 
     async def acquire(self, lock: LockId, nodes: list[Atom] | None, retries: int | None) -> bool:
         self._own_locks()
@@ -116,9 +125,11 @@ class UserLocks:
                 return False
             await attachment.wait_to_ask()
             losses = isolation.count
+            if not await self._contacts.have_joined():
+                return False
             if not await self._ask_all(lock, self._all_nodes, asked):
                 return False
-            if isolation.count == losses and attachment.can_ask:
+            if isolation.count == losses and attachment.can_ask and self._contacts.are_checked:
                 return True
 
     async def _ask_all(self, lock: LockId, required: Callable[[], set[Atom]], asked: set[Atom]) -> bool:

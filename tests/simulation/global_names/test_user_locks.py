@@ -115,11 +115,101 @@ async def test_a_client_that_has_lost_its_neighbours_respects_the_lock_of_a_memb
     successor = await world.start("successor")
     await holder_on(successor)
     attempt = asyncio.create_task(is_free(client))
-    world.cut(client, contact)  # until the contact has joined: before that, it is a cluster of its own
     await contact.start(contact_nodes=[successor.name])
-    await world.until(lambda: contact.node.ready)
+    assert not await attempt
+
+
+async def joining_contact(world, *, chain=1):
+    """Return the last of some new nodes. Each has the one before as its contact, and the first can't reach a holder."""
+    holder = await world.start("holder")
+    await holder_on(holder)
+    world.cut(holder, world.host("contact0"))
+    contact = holder
+    for number in range(chain):
+        contact = await world.start(f"contact{number}", contact_nodes=[contact.name])
+    return contact
+
+
+async def assert_respects_the_holder(world, host):
+    attempt = asyncio.create_task(is_free(host))
+    await asyncio.sleep(1)
     world.heal()
     assert not await attempt
+
+
+@pytest.mark.parametrize("chain", [1, 3])
+@story
+async def test_a_member_respects_the_locks_of_the_cluster_that_its_contact_is_joining(world, chain):
+    contact = await joining_contact(world, chain=chain)
+    await assert_respects_the_holder(world, await world.start("web", contact_nodes=[contact.name]))
+
+
+@story
+async def test_a_node_that_joins_by_hand_respects_them_too(world):
+    web = await world.start("web")
+    assert await is_free(web)
+    contact = await joining_contact(world)
+    await web.run(web.node.join, contact.name)
+    await assert_respects_the_holder(world, web)
+
+
+@story
+async def test_a_client_respects_them_too(world):
+    contact = await joining_contact(world)
+    await assert_respects_the_holder(world, await world.client(contact_nodes=[contact.name]))
+
+
+@story
+async def test_a_client_respects_them_when_its_contact_restarts(world):
+    contact = await world.start("contact")
+    client = await world.client(contact_nodes=[contact.name])
+    assert await is_free(client)
+    await contact.stop()
+    successor = await world.start("successor")
+    await holder_on(successor)
+    world.cut(contact, successor)
+    await contact.start(contact_nodes=[successor.name])
+    await world.until(lambda: contact.name in client.node.active_view())
+    await assert_respects_the_holder(world, client)
+
+
+@story
+async def test_a_client_gets_no_lock_from_a_contact_that_finds_no_cluster(world):
+    contact = await joining_contact(world)
+    client = await world.client(contact_nodes=[contact.name])
+    async with asyncio.timeout(11):
+        assert not await is_free(client)
+    with pytest.raises(CallTimeout, match=f"{contact.name} has not joined"):
+        await client.run(lambda: client.node.global_.set_lock(("scanner", 1), timeout=3))
+    world.heal()
+    assert await client.run(client.node.global_.set_lock, ("scanner", 1))
+
+
+@story
+async def test_one_of_the_nodes_that_start_together_gets_the_lock_at_its_only_attempt(world):
+    hosts = [world.host(name) for name in ("a", "b", "c")]
+    results = []
+
+    async def program(node):
+        results.append(await node.global_.set_lock(("printer", node.name), retries=0))
+        await asyncio.Future()
+
+    def app(node):
+        spawn(program, node, node=node)
+
+    for host, contact in zip(hosts, hosts[1:] + hosts[:1], strict=True):
+        await host.start(app, contact_nodes=[contact.name])
+    await world.until(lambda: len(results) == len(hosts), within=2)
+    assert sorted(results) == [False, False, True]
+
+
+@story
+async def test_a_lock_does_not_wait_for_a_new_member_that_misses_a_contact(world):
+    seed, other = await world.cluster(2)
+    new = await world.start("new", contact_nodes=[seed.name, world.host("absent").name])
+    await world.until(lambda: new.name in other.node.members())
+    assert await is_free(other) and await is_free(seed)
+    assert not new.node.ready
 
 
 @story

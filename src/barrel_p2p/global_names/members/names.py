@@ -105,7 +105,7 @@ class MemberNames(PeerListener):
         self._arrivals = 0  # of members, each of which may have brought names
         self._synced_at = -1  # that count before the last ``sync``
         self._table = NameTable(context.name, membership, self._table_changed)
-        self._requests = Requests(context, membership, self._serve)
+        self._requests = Requests(context, membership, self._serve, Feature.GLOBAL_NAMES)
         self._waves = Waves(context, membership, self._requests, lambda: replication.python_neighbours, self._answer)
         if not driver.mesh:
             driver.share_with(membership, self.whereis, self._machine_changed)

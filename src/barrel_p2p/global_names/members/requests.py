@@ -37,7 +37,6 @@ from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.global")
 
-NAME: Final = Atom(Feature.GLOBAL_NAMES.value)
 CHECKSUM: Final = Atom("checksum")
 VIA: Final = Atom("via")
 RETRY: Final = Backoff(0.02, 1.0)
@@ -52,16 +51,23 @@ class _Request(Struct, frozen=True):
 
 
 class Requests(PeerListener):
-    """``serve(request)`` returns the reply to a peer, or a coroutine for it. The reply None stands for a failure."""
+    """``serve(request)`` returns the reply to a peer, or a coroutine for it. The reply None stands for a failure.
 
-    def __init__(self, context: ServiceContext, membership: Membership, serve: Callable[[Any], Any]) -> None:
+    The messages go to the name of ``feature``, and a peer without that feature fails each request.
+    """
+
+    def __init__(
+        self, context: ServiceContext, membership: Membership, serve: Callable[[Any], Any], feature: Feature
+    ) -> None:
         self._context = context
         self._membership = membership
         self._serve = serve
+        self._feature = feature
+        self._name = Atom(feature.value)
         self._waiting = PendingRequests[Atom, _Request](context.creation << 32)  # no reply to an earlier run matches
         self._tasks = Tasks(context.runtime.loop)
         self._stopped = False
-        context.serve(NAME, self._received)
+        context.serve(self._name, self._received)
         context.listen(self)
         membership.watch(self._peer_changed)
 
@@ -142,8 +148,8 @@ class Requests(PeerListener):
         await cancel_and_wait(*self._tasks)
 
     def peer_up(self, channel: Channel) -> None:
-        if not channel.understands(Feature.GLOBAL_NAMES):
-            self._end(channel.name)  # it runs Erlang
+        if not channel.understands(self._feature):
+            self._end(channel.name)  # it runs Erlang, or an earlier release
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
         self._end(channel.name)
@@ -194,7 +200,7 @@ class Requests(PeerListener):
 
     def _send(self, peer: Atom, message: Any, *, dial: bool = False) -> bool:
         try:
-            self._context.send(peer, NAME, message, dial=dial)
+            self._context.send(peer, self._name, message, dial=dial)
         except EncodeError as error:
             log.warning("%s misses a message about a global name: %s", peer, error, extra={"peer": peer})
             return False

@@ -74,7 +74,7 @@ class Attachment(PeerListener):
     @property
     def can_ask(self) -> bool:
         """Whether a request for a lock or a name reaches a cluster. A client needs a connection to a member."""
-        return bool(self._connected_members()) if self._kernel.is_client else self.is_attached
+        return bool(self.connected_members()) if self._kernel.is_client else self.is_attached
 
     @property
     def is_seeking(self) -> bool:
@@ -87,7 +87,7 @@ class Attachment(PeerListener):
         A client that has only connected joins first. Otherwise it would ask only the members that it happens to know.
         """
         if self._is_adrift and not self._is_stopped:
-            self._join_one_of([node for node in self._connected_members() if self._is_python(node)])
+            self._join_one_of([node for node in self.connected_members() if self._is_python(node)])
         if self._joining is not None and not self._joining.done():
             await asyncio.wait([self._joining])
         await wait_until(lambda: not self.is_seeking, self._changed)
@@ -105,7 +105,7 @@ class Attachment(PeerListener):
         """
         if not self._is_adrift or self.is_attached or self._is_stopped:
             return
-        members = self._connected_members()
+        members = self.connected_members()
         if not members:
             raise self._no_cluster()
         self._join_one_of(members)
@@ -139,7 +139,7 @@ class Attachment(PeerListener):
             "leadership: give it contact_nodes"
         )
 
-    def _connected_members(self) -> list[Atom]:
+    def connected_members(self) -> list[Atom]:
         table = self._membership.table
         return [channel.name for channel in self._channels_to_members() if not table.is_gone(table[channel.name])]
 

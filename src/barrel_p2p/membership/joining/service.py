@@ -37,6 +37,9 @@ RETRIES_AWAITED: Final = 16
 MAX_WAIT: Final = 80.0  # The upper limit of that wait, in seconds.
 SETTLE_S: Final = 2 * GRACE  # a node whose contacts answer is ready by then
 
+Entry = dict[Atom, int | None]
+"""The nodes through which a node has entered its cluster, each with its creation."""
+
 
 class JoiningService(Driver, PeerListener, NodeService):
     """Finds the whole cluster of a node that starts. A client needs only one contact, and remembers nobody.
@@ -63,6 +66,7 @@ class JoiningService(Driver, PeerListener, NodeService):
         self._progress = asyncio.Event()
         self.on_ready: list[Callable[[], None]] = [self._progress.set, self.attachment.review]
         self._settles_at = kernel.now() + SETTLE_S
+        self._entry: Entry = {}  # until the node enters a cluster again
 
     def start(self) -> None:
         wait = min(RETRIES_AWAITED * self._kernel.options.contact_retry_ms / 1000, MAX_WAIT)
@@ -70,7 +74,9 @@ class JoiningService(Driver, PeerListener, NodeService):
             text = "%s has only pins, so it isn't ready until it finds a former peer, such as %s, or for %.0f s"
             log.warning(text, self._kernel.name, guessed[0], wait)
         self.tell(events.Started(self._remembered.former, guessed, wait))
-        if not self._is_client:
+        if self._is_client:
+            self._overlay.listen(self._client_view_changed)
+        else:
             self._kernel.listen(self)
             self._overlay.listen(self._view_changed)
             self._overlay.watch_contacts(self._contacts_found)
@@ -129,11 +135,32 @@ class JoiningService(Driver, PeerListener, NodeService):
         """The contacts that have been members of this node's cluster in this run."""
         return self._machine.met_contacts
 
+    @property
+    def entry(self) -> Entry:
+        """Whom a lone member has given to ``join``, or the first neighbour of a client since it last had none.
+
+        A client without a neighbour reaches its cluster through any member that it is connected to.
+        """
+        if self._is_client and not self._overlay.active:
+            return self._entry_through(*self.attachment.connected_members())
+        return self._entry
+
+    def _entry_through(self, *nodes: Atom) -> Entry:
+        return {node: self._membership.table[node].creation for node in nodes}
+
+    def living_contacts(self) -> list[Atom]:
+        """Those of ``met_contacts`` and ``entry`` that the cluster hasn't lost."""
+        table = self._membership.table
+        contacts = sorted({*map(Atom, self.met_contacts), *self.entry})
+        near = self.attachment.connected_members() if self._is_client else self._overlay.linked  # Leases come later.
+        return [node for node in contacts if (table.alive(node) or node in near) and not table.is_gone(table[node])]
+
     async def join(self, seed: Atom) -> None:
         """Join the overlay through a connected node, because the program asks for it."""
         alone = not self._overlay.active
         await self._overlay.join(seed)
         if alone:
+            self._entry = self._entry_through(seed)
             self.tell(events.Moved(left=False))
         if not await self._confirm_join(seed) and self._kernel.find_channel(seed) is None:
             raise NotConnected(f"{seed} has closed the connection instead of admitting this node: see its log")
@@ -189,6 +216,10 @@ class JoiningService(Driver, PeerListener, NodeService):
             )
             if what.kind == "erlang":  # its lease depends on the wall clocks, and may never come
                 self.tell(events.MemberUp(what.peer))
+
+    def _client_view_changed(self, what: Notification) -> None:
+        if isinstance(what, PeerUp) and not what.is_client and self._overlay.is_first(what):
+            self._entry = self._entry_through(Atom(what.peer))
 
     # --- actions ------------------------------------------------------------------------------------------------------
 
