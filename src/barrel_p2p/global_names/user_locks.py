@@ -12,6 +12,7 @@ from typing import Final
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import NoProc, NotInProcess
+from barrel_p2p.global_names.client_locks import ClientLocks
 from barrel_p2p.global_names.contacts import Contacts
 from barrel_p2p.global_names.core import AROUND_NAME, MAX_BYTES, is_storable
 from barrel_p2p.global_names.wire import GLOBAL, SERVER, LockId
@@ -42,6 +43,7 @@ class UserLocks:
         self._joining = joining
         self._held: dict[Pid, dict[Hashable, set[Atom]]] = {}  # the nodes of each lock, because members come and go
         self._contacts = Contacts(context, membership, joining)
+        self._of_client = ClientLocks(context, membership, self._ask_one, RETRY)
 
     async def stop(self) -> None:
         await self._contacts.stop()
@@ -68,6 +70,7 @@ class UserLocks:
         """Free a lock without waiting, so that a cancelled task can do it too. ``wait`` takes the result."""
         locks = self._held.get(self.caller(), {})
         key = term_key(lock)
+        self._of_client.remove(self.caller(), key)
         held = locks.pop(key, set())
         freed = held if nodes is None else held.intersection(nodes)
         if kept := held - freed:
@@ -107,6 +110,8 @@ class UserLocks:
             self._own_locks()  # The process may have ended meanwhile.
             if is_set:
                 locks.setdefault(key, set()).update(asked)
+            if is_set and nodes is None:
+                self._of_client.add(self.caller(), lock, locks[key])
         finally:
             undone = self._send(DEL_LOCK, lock, asked.difference(locks.get(key, ())))
         await self.wait(undone)
@@ -156,6 +161,13 @@ class UserLocks:
         asked.difference_update(refusing)
         return not refusing
 
+    async def _ask_one(self, lock: LockId, node: Atom) -> bool | None:
+        """Return whether a node has set the lock, or None if it hasn't answered."""
+        requests = self._send(SET_LOCK, lock, [node])
+        await self.wait(requests)
+        answer = answer_of(requests[node])
+        return None if answer is None else answer == (True,)
+
     def _send(self, order: Atom, lock: LockId, nodes: Iterable[Atom]) -> dict[Atom, Request]:
         return {node: send_request((SERVER, node), (order, lock)) for node in sorted(nodes)}
 
@@ -184,7 +196,8 @@ class UserLocks:
         return self._held[pid]
 
     def _forget(self, pid: Pid) -> None:
-        del self._held[pid]
+        for key in self._held.pop(pid):
+            self._of_client.remove(pid, key)
 
 
 def check_lock(lock: object) -> None:

@@ -6,11 +6,10 @@ No resource ever has two living holders, every waiter gets its turn, and no lock
 import asyncio
 from contextlib import suppress
 from itertools import count
-from typing import NamedTuple
 
 import pytest
 
-from barrel_p2p import Atom, CallTimeout, GenServer, Node, call, exit, method, self_pid, spawn
+from barrel_p2p import Atom, CallTimeout, GenServer, call, exit, method, self_pid, spawn
 from barrel_p2p.testing.world import World
 from harness.samples import seeds
 
@@ -20,11 +19,6 @@ RESOURCES = (Atom("printer"), Atom("scanner"))
 SHORT_HOLDS_S = (0, 0.01, 0.1, 0.5, 2)
 LONG_HOLDS_S = (15,)  # Such a lock outlasts several restarts.
 STEPS = 10
-
-
-class Hold(NamedTuple):
-    node: Node
-    granted_by: list[Node]
 
 
 class Server(GenServer):
@@ -98,15 +92,13 @@ class Worker:
     async def hold(self, lock):
         history = self.history
         holders = history.holders[lock[0]]
-        if rivals := [hold.node.name for hold in holders if history.is_in_force(hold)]:
+        if rivals := [holder.node.name for holder in holders if holder.is_running]:
             history.faults.append(f"at {history.world.now} s, {self.node.name} has got the lock of {rivals}")
-        known = self.node.members()
-        hold = Hold(self.node, [host.node for host in history.members if host.name in known and host.node.ready])
-        holders.append(hold)
+        holders.append(self)
         try:
             await asyncio.sleep(0 if history.is_over else self.rng.choice(history.holds_s))
         finally:
-            holders.remove(hold)
+            holders.remove(self)
 
 
 class History:
@@ -143,10 +135,6 @@ class History:
     def is_running(self, node):
         host = self.world.hosts[node.name]
         return host.running and host.node is node
-
-    def is_in_force(self, hold):
-        """A client's lock ends with the last member that has granted it."""
-        return self.is_running(hold.node) and any(map(self.is_running, hold.granted_by))
 
     def app(self, node):
         spawn(Worker(self, node).run, node=node)

@@ -137,7 +137,7 @@ async def assert_respects_the_holder(world, host):
     assert not await attempt
 
 
-@pytest.mark.parametrize("chain", [1, 3])
+@pytest.mark.parametrize("chain", [1, pytest.param(3, marks=pytest.mark.slow)])
 @story
 async def test_a_member_respects_the_locks_of_the_cluster_that_its_contact_is_joining(world, chain):
     contact = await joining_contact(world, chain=chain)
@@ -159,6 +159,7 @@ async def test_a_client_respects_them_too(world):
     await assert_respects_the_holder(world, await world.client(contact_nodes=[contact.name]))
 
 
+@pytest.mark.slow
 @story
 async def test_a_client_respects_them_when_its_contact_restarts(world):
     contact = await world.start("contact")
@@ -221,6 +222,100 @@ async def test_a_client_without_a_cluster_gets_no_lock_and_waits_for_it_only_onc
         assert not await is_free(client)
     async with asyncio.timeout(1):
         assert not await is_free(client)
+
+
+async def replace(world, old, contact, how):
+    """Restart a member, or start another one in its place. Return the host that runs."""
+    if how == "kill":
+        old.kill()
+    else:
+        await old.stop()
+    new = world.host(f"new-{old.name.partition('@')[0]}") if how == "rename" else old
+    await new.start(contact_nodes=[contact.name])
+    await world.until(lambda: new.node.ready)
+    await asyncio.sleep(3)  # The client notices a kill within two seconds.
+    return new
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["stop", "kill", "rename"])
+@story
+async def test_the_lock_of_a_client_outlasts_a_rolling_update(world, how):
+    one, other = await world.cluster(2)
+    client = await world.client(contact_nodes=[one.name, other.name])
+    done = asyncio.Event()
+
+    async def hold():
+        async with client.node.global_.trans(("printer", self_pid())):
+            await done.wait()
+        await asyncio.Future()  # Its end would free a forgotten lock.
+
+    await client.run(spawn, hold)
+    await asyncio.sleep(1)
+    one = await replace(world, one, other, how)
+    other = await replace(world, other, one, how)
+    assert not await is_free(one) and not await is_free(other)
+    await client.run(done.set)
+    await asyncio.sleep(1)
+    assert await is_free(one)
+
+
+@pytest.mark.slow
+@story
+async def test_a_client_sets_its_lock_on_a_distant_member_that_restarts_before_its_end_is_noticed(world):
+    contact, *others = await world.cluster(4)
+    client = await world.client(contact_nodes=[contact.name])
+    await holder_on(client)
+    distant = next(host for host in others if host.name not in client.node.active_view())
+    await replace(world, distant, contact, "kill")
+    assert not await distant.run(distant.node.global_.set_lock, ("printer", 1), [distant.name], 0)
+
+
+@story
+async def test_a_client_sets_its_lock_again_when_its_only_member_returns(world):
+    member = await world.start("member")
+    client = await world.client(contact_nodes=[member.name])
+    holder = await holder_on(client)
+    await member.restart()
+    await asyncio.sleep(3)
+    assert not await is_free(member)
+    await client.run(exit, holder, "kill")
+    await member.restart()
+    await asyncio.sleep(3)
+    assert await is_free(member)
+
+
+@story
+async def test_a_client_sets_its_lock_on_a_new_member_where_a_rival_was_first(world):
+    old, new = await world.start("old"), await world.start("new")
+    client = await world.client(contact_nodes=[old.name])
+    await holder_on(client)
+    rival = await holder_on(new)
+    await new.run(new.node.join, old.name)
+    await asyncio.sleep(3)
+    await new.run(exit, rival, "kill")
+    await asyncio.sleep(2)
+    await old.stop()
+    assert not await is_free(new)
+
+
+@story
+async def test_a_new_member_gets_no_lock_that_a_client_has_freed_or_has_set_on_chosen_nodes(world):
+    old = await world.start("old")
+    client = await world.client(contact_nodes=[old.name])
+
+    async def hold():
+        locks = client.node.global_
+        await locks.set_lock(("printer", 1))
+        await locks.del_lock(("printer", 1))
+        await locks.set_lock(("printer", 1), [old.name])
+        await asyncio.Future()
+
+    await client.run(spawn, hold)
+    await asyncio.sleep(1)
+    new = await world.start("new", contact_nodes=[old.name])
+    await asyncio.sleep(2)
+    assert await new.run(new.node.global_.set_lock, ("printer", 2), [new.name], 0)
 
 
 @story

@@ -1,0 +1,105 @@
+"""Sets the locks of a client on the members that arrive while it holds them.
+
+Each rival asks the node of a member's lock. But no rival asks a client, so only the members know of its locks. Without
+this module, a rolling update would replace all of them, and the next rival would get the lock too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable
+from contextvars import Context
+
+from msgspec import Struct, field
+
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.global_names.wire import LockId
+from barrel_p2p.membership.peer import PeerChanged, State
+from barrel_p2p.membership.service import Membership
+from barrel_p2p.process.current import current
+from barrel_p2p.support.backoff import Backoff
+from barrel_p2p.support.tables import remove_inner
+from barrel_p2p.support.tasks import start_task
+from barrel_p2p.term.keys import term_key
+from barrel_p2p.term.types import Atom, Pid
+
+
+class _Held(Struct, frozen=True):
+    lock: LockId
+    nodes: set[Atom]  # that may have the lock, and must hear of its end
+    as_holder: Context  # The nodes take the process that asks for the holder.
+    setting: dict[Atom, asyncio.Task[None]] = field(default_factory=dict)  # until the member grants it, or is lost
+
+
+class ClientLocks:
+    """The locks that a client holds in the whole cluster.
+
+    Args:
+        ask: Sets a lock on a node for the current process. Returns False for a refusal, and None without an answer.
+        retry: The pauses between attempts.
+    """
+
+    def __init__(
+        self,
+        context: ServiceContext,
+        membership: Membership,
+        ask: Callable[[LockId, Atom], Awaitable[bool | None]],
+        retry: Backoff,
+    ) -> None:
+        self._context = context
+        self._table = membership.table
+        self._ask = ask
+        self._retry = retry
+        self._held: dict[Pid, dict[Hashable, _Held]] = {}  # until the lock is freed, or its process ends
+        if context.is_client:
+            membership.watch(self._peer_changed)
+
+    def add(self, pid: Pid, lock: LockId, nodes: set[Atom]) -> None:
+        """Keep a lock of the current process, which is ``pid``. New members are added to ``nodes``."""
+        if self._context.is_client:
+            as_holder = Context()
+            as_holder.run(current.set, current.get())
+            self._held.setdefault(pid, {}).setdefault(term_key(lock), _Held(lock, nodes, as_holder))
+
+    def remove(self, pid: Pid, key: Hashable) -> None:
+        held = self._held.get(pid, {}).get(key)
+        if held is None:
+            return
+        remove_inner(self._held, pid, key)
+        for task in held.setting.values():
+            task.cancel()
+
+    def _peer_changed(self, change: PeerChanged) -> None:
+        """A member frees the lock when it loses its connection to this client, so a new connection counts too."""
+        before, after = change.before, change.after
+        has_connected = after.is_connected and not (before.is_connected and before.creation == after.creation)
+        if after.is_member and (change.has_arrived or has_connected):
+            for locks in self._held.values():
+                for held in locks.values():
+                    self._extend(held, change.node)
+
+    def _extend(self, held: _Held, member: Atom) -> None:
+        held.nodes.difference_update([node for node in held.nodes if self._is_forgotten(node)])
+        held.nodes.add(member)
+        if member in held.setting:  # It may wait for the member's former run.
+            held.setting[member].cancel()
+        loop = self._context.runtime.loop
+        held.setting[member] = start_task(self._set(held, member), loop, context=held.as_holder.copy())
+
+    def _is_forgotten(self, node: Atom) -> bool:
+        peer = self._table[node]
+        return peer.state is State.UNKNOWN and not peer.is_connected
+
+    async def _set(self, held: _Held, member: Atom) -> None:
+        pause = 0.0
+        while self._needs_retry(member, await self._ask(held.lock, member)):
+            pause = self._retry.after(pause)
+            await self._context.sleep(self._context.rng.uniform(0, pause))
+        del held.setting[member]
+
+    def _needs_retry(self, member: Atom, is_set: bool | None) -> bool:
+        """A rival may have the lock there for a moment. A lost request may have met the channel of a former run."""
+        if is_set is not None:
+            return not is_set
+        peer = self._table[member]
+        return peer.is_member and peer.dial_failure is None
