@@ -6,7 +6,9 @@ from contextlib import suppress
 import pytest
 
 from barrel_p2p import Atom, CallTimeout, ConfigError, EncodeError, exit, self_pid, spawn
+from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.testing.world import World
+from harness.internals import kernel_of
 from harness.samples import seeds
 from harness.stories import story
 
@@ -211,6 +213,35 @@ async def test_a_lock_does_not_wait_for_a_new_member_that_misses_a_contact(world
     await world.until(lambda: new.name in other.node.members())
     assert await is_free(other) and await is_free(seed)
     assert not new.node.ready
+
+
+@story
+async def test_a_lock_does_not_wait_for_a_contact_of_the_last_release(world):
+    contact, other = await world.cluster(2)
+    kernel_of(contact.node).serve(Atom(Feature.JOINED_CONTACTS.value), lambda channel, term: None)
+    kernel_of(other.node).channel(contact.name).lacks |= {Feature.JOINED_CONTACTS}
+    async with asyncio.timeout(1):
+        assert await is_free(other)
+
+
+@story
+async def test_a_busy_contact_is_awaited_until_it_has_joined(world):
+    contact = await joining_contact(world)
+    client = await world.client(contact_nodes=[contact.name])
+    contact.block(6)
+    attempt = asyncio.create_task(is_free(client))
+    await asyncio.sleep(7)
+    world.heal()
+    assert not await attempt
+
+
+@pytest.mark.slow
+@story
+async def test_a_hung_contact_delays_a_lock_only_for_its_lease(world):
+    contact, other, _ = await world.cluster(3)
+    contact.block(30)
+    async with asyncio.timeout(15):
+        assert await is_free(other)
 
 
 @story
