@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -17,6 +18,7 @@ from barrel_p2p.net.tcp_dial import dial_tcp, family_of
 from barrel_p2p.support.platform.forks import keep_from_children
 from barrel_p2p.support.platform.sockets import (
     SEND_FLAGS,
+    has_sent_all,
     keep_alive,
     reset_at_close,
     send_at_once,
@@ -50,6 +52,7 @@ class Socket:
         self._reads = 0  # since other tasks could run
         self._writer: Waiter | None = None
         self._waits_for_room = True
+        self._next_look: asyncio.TimerHandle | None = None
         self._write_error: OSError | None = None  # The system reports a reset only once, and a write has got it.
         connected.setblocking(False)
         send_at_once(connected)
@@ -101,19 +104,22 @@ class Socket:
 
     async def flush(self) -> None:
         """After the last write, wait until the system has sent all bytes. A reset would drop the others."""
-        writable_only_when_sent(self._socket)
-        await self._until_writable()
+        if not has_sent_all(self._socket):
+            writable_only_when_sent(self._socket)
+            await self._until_writable()
 
-    async def until_unwritable(self) -> None:
-        """After the end of the input, wait until the socket takes no more bytes, such as after a failed keep-alive."""
-        while True:
-            await asyncio.sleep(WATCH_S)
-            try:
+    def when_unwritable(self, callback: Callable[[], None]) -> None:
+        """After the end of the input, report when the socket takes no more bytes, such as after a failed keep-alive."""
+        self._next_look = self._loop.call_later(WATCH_S, self._look, callback)
+
+    def _look(self, callback: Callable[[], None]) -> None:
+        try:
+            with suppress(BlockingIOError):
                 self._socket.send(b"", SEND_FLAGS)  # SO_ERROR would also report an ICMP error that TCP survives.
-            except BlockingIOError:
-                continue
-            except OSError:
-                return
+        except OSError:
+            callback()
+        else:
+            self.when_unwritable(callback)
 
     def end_writing(self) -> None:
         self._socket.shutdown(socket.SHUT_WR)
@@ -129,6 +135,8 @@ class Socket:
             return
         self._unwatch()
         self._writable()
+        if self._next_look is not None:
+            self._next_look.cancel()
         if is_complete:
             reset_at_close(self._socket, False)
         self._socket.close()
@@ -170,8 +178,7 @@ async def connect(host: str, port: int, resolve: Resolver) -> Socket:
 
 
 async def _connect_to(address: str, port: int) -> Socket:
-    async with asyncio.timeout(CONNECT_S):
-        return Socket(await dial_tcp(address, port))
+    return Socket(await dial_tcp(address, port, CONNECT_S))
 
 
 async def listen(host: str, port: int, resolve: Resolver) -> socket.socket:

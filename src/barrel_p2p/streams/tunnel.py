@@ -20,6 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from barrel_p2p.errors import StreamClosed, StreamError, StreamReset, StreamStopped
@@ -68,8 +69,8 @@ async def _copy_to_stream(socket: Socket, stream: ByteStream, now: Callable[[], 
         stream.stop(0)
     else:
         stream.finish()
-        await socket.until_unwritable()  # The other program may hang, so that no write would ever find out.
-        stream.stop(0)
+        # The other program may hang, so that no write would ever find out.
+        socket.when_unwritable(partial(stream.stop, 0))
 
 
 async def _drop_input(socket: Socket, stream: ByteStream, now: Callable[[], float]) -> None:

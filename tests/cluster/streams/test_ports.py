@@ -23,6 +23,7 @@ from barrel_p2p import (
     receive,
     self_pid,
 )
+from barrel_p2p.net import tcp_dial, tunnel_sockets
 from barrel_p2p.streams import ports, service, tunnel
 from barrel_p2p.support.platform.machine import LINUX
 from barrel_p2p.support.platform.sockets import reset_at_close, writable_only_when_sent
@@ -278,6 +279,20 @@ async def test_a_slow_reader_slows_only_its_own_connection(nodes, sockets, port)
     its_server.close()
     data, end = await rest_of(slow)
     assert (len(data), end) == (size, "end")
+
+
+@pytest.mark.skipif(not LINUX, reason="only Linux tells these without a wait")
+async def test_a_short_connection_waits_for_no_dial_and_no_flush_and_cancels_no_task(nodes, sockets, port, monkeypatch):
+    waits = []
+    monkeypatch.setattr(tcp_dial, "asyncio", None)
+    monkeypatch.setattr(tunnel_sockets, "writable_only_when_sent", waits.append)
+    monkeypatch.setattr(tunnel, "cancel_and_wait", lambda task: waits.append(task.cancelling()) or asyncio.sleep(0))
+    ends = await sockets.pair(port)
+    for writer, reader in (ends, reversed(ends)):
+        await send_all_and_end(writer, b"hello")
+        assert await rest_of(reader) == (b"hello", "end")
+    await until(lambda: len(waits) >= 2)
+    assert waits == [0, 0]
 
 
 async def test_a_connection_survives_migrations(nodes, sockets, port):

@@ -15,6 +15,9 @@ from weakref import WeakValueDictionary
 
 from barrel_p2p.support.platform.machine import LINUX
 
+if sys.platform == "linux":
+    import fcntl
+
 #: Ends the advice "choose a listen_port" for a port that this user may not bind.
 ALLOWED_PORTS: Final = "that Windows hasn't reserved" if sys.platform == "win32" else "of 1024 or more"
 #: For each send. Without them, a peer that has left kills a program that has restored SIGPIPE.
@@ -31,6 +34,7 @@ _IPV6_RULES: Final = 0x40000
 _NEXT_HOPS: Final = 0x8000_0000
 # From linux/tcp.h. A Python that was built with old headers doesn't name it.
 _NOTSENT_LOWAT: Final = 25 if sys.platform == "linux" else getattr(socket, "TCP_NOTSENT_LOWAT", None)
+_SIOCOUTQNSD: Final = 0x894B  # from linux/sockios.h: the number of unsent bytes
 
 
 class Watcher(Protocol):
@@ -90,6 +94,27 @@ def bind_to_other_loopback(dialling: socket.socket, number: int, port: int) -> N
     if LINUX:
         dialling.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # So its TIME_WAIT hinders no server.
         dialling.bind((str(_OTHER_LOOPBACKS + number), port))
+
+
+def connect_at_once(dialling: socket.socket, address: tuple[str, int]) -> bool:
+    """Try to connect a non-blocking socket. If that returns False, go on with ``sock_connect``. Raises OSError.
+
+    Linux finishes a handshake on loopback within the first ``connect``, but only the second one tells so.
+    """
+    if LINUX and address[0] in ("127.0.0.1", "::1"):
+        for _ in range(2):
+            with suppress(BlockingIOError):
+                dialling.connect(address)
+                return True
+    return False
+
+
+def has_sent_all(connected: socket.socket) -> bool:
+    """Whether a TCP socket is known to have no unsent bytes. Only Linux tells that without a wait."""
+    if sys.platform == "linux" and LINUX:
+        with suppress(OSError):
+            return not any(fcntl.ioctl(connected, _SIOCOUTQNSD, bytes(4)))
+    return False
 
 
 def writable_only_when_sent(connected: socket.socket) -> None:
