@@ -17,15 +17,18 @@ async def wait_until(
         wake: An event that is set whenever the condition may have changed. Several waiters can share it. If nothing
             reports the change, or a report would slow the hot path, pass a poll interval in seconds instead.
     """
+    if condition():
+        return True
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout):
-            while not condition():
+            while True:
                 if isinstance(wake, asyncio.Event):
                     wake.clear()
                     await wake.wait()
                 else:
                     await asyncio.sleep(wake)
-            return True
+                if condition():
+                    return True
     return bool(condition())  # after a pause of the process, the change and the timeout come in the same turn
 
 
