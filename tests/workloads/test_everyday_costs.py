@@ -6,7 +6,6 @@ import random
 import pytest
 
 from barrel_p2p import CallError, ChildSpec, DynamicSupervisor, GenServer, Supervisor, exit, receive, spawn
-from barrel_p2p.distribution.pings import Pings
 from barrel_p2p.testing import LocalCluster
 from barrel_p2p.testing.world import World
 from harness.costs import work_of, work_of_async
@@ -95,27 +94,6 @@ def test_the_members_of_a_group_are_copied_without_a_call_for_each():
         assert (await work_of_async(anext(watch))).calls < MANY / 2
         assert work_of(lambda: groups.members("all")).calls < MANY / 10
         assert groups.members("all") == pids
-
-    World().play(play)
-
-
-def test_a_flush_takes_two_pings(monkeypatch):
-    async def play(world):
-        alice, bob = await world.cluster(2, lambda node: node.maps.open("m"))
-        await asyncio.sleep(5)
-        pinged = []
-        ping = Pings.for_service
-        monkeypatch.setattr(
-            Pings, "for_service", lambda self, peer, limit: pinged.append(peer) or ping(self, peer, limit)
-        )
-
-        async def write():
-            settings = alice.node.maps.open("m")
-            settings["colour"] = "red"
-            await settings.flush()
-
-        await alice.run(write)
-        assert pinged.count(bob.name) == 2
 
     World().play(play)
 

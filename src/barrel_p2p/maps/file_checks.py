@@ -9,16 +9,20 @@ A copy without a file is complete. So is that of a node without this feature, be
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from itertools import count
 from typing import Any, Final
 
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
+from barrel_p2p.distribution.connect.arbiter_events import DownReason
+from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import StoreError
 from barrel_p2p.replication.driver import STOP_PATIENCE_S
 from barrel_p2p.replication.replica_events import Outcome
+from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.shown import printable
 from barrel_p2p.term.types import Atom
 
@@ -28,40 +32,49 @@ MAX_ERROR: Final = 2000  # characters
 Answer = Outcome | StoreError
 
 
-class FileChecks:
+class FileChecks(PeerListener):
     """Both sides. ``complete`` writes what the file of a map lacks, and returns whether the map is open."""
 
     def __init__(self, context: ServiceContext, complete: Callable[[Atom], bool]) -> None:
         self._context = context
         self._complete = complete
         self._numbers = count()
-        self._answers: dict[tuple[Atom, int], Answer] = {}  # An entry stays while its ``ask`` waits.
+        self._asks: dict[tuple[Atom, int], asyncio.Future[Answer]] = {}  # An entry stays while its ``ask`` waits.
         context.serve(SERVICE, self._received)
+        context.listen(self)
 
     async def ask(self, member: Atom, name: Atom) -> Answer:
-        """The answer covers all that this node has sent to the member before. It pings each Python member."""
+        """The answer covers all that this node has sent to the member before. Each Python member is asked."""
         channel = self._context.channel(member)
         if channel is None:
             return "failed"
         if not channel.understands(Feature.MAP_FILES):
-            if channel.is_python:
-                await self._context.ping(member, STOP_PATIENCE_S)
+            if channel.is_python and not await self._context.ping(member, STOP_PATIENCE_S):
+                return "failed"
             return "complete"
         number = next(self._numbers)
-        self._answers[member, number] = "failed"
+        answer: asyncio.Future[Answer] = self._context.runtime.loop.create_future()
+        self._asks[member, number] = answer
         try:
             self._context.send(member, SERVICE, (Atom("check"), name, number))
-            await self._context.ping(member, STOP_PATIENCE_S)  # Its answer follows that of the check.
-            return self._answers[member, number]
+            async with self._context.timeout(STOP_PATIENCE_S):
+                return await answer
+        except TimeoutError:  # After a pause of this node, the answer and the timeout come in the same turn.
+            return "failed" if answer.cancelled() else answer.result()
         finally:
-            del self._answers[member, number]
+            del self._asks[member, number]
+
+    def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
+        for (member, _), answer in self._asks.items():
+            if member == channel.name:
+                set_result(answer, "failed")
 
     def _received(self, channel: Channel, message: Any) -> None:
         match message:
             case ("check", Atom() as name, int() as number):
                 self._context.send(channel.name, SERVICE, (Atom("checked"), number, self._check(name)))
-            case ("checked", int() as number, str() as result) if (channel.name, number) in self._answers:
-                self._answers[channel.name, number] = _answer_of(result)
+            case ("checked", int() as number, str() as result):
+                set_result(self._asks.get((channel.name, number)), _answer_of(result))
 
     def _check(self, name: Atom) -> str:
         try:

@@ -82,20 +82,22 @@ class Flushing:
         self._passes += 1
         begun_at = self._state.clock.last
         pending: Pending = {bucket: [] for bucket in self.written}
+        removals: Pending = {}
         self.written.clear()
         try:
             async for buckets in in_slices(sorted(pending), BUCKETS_PER_TURN):
                 for bucket in buckets:
                     entries = self._state.map.entries_in([bucket], BUCKETS)
                     pending[bucket] = [entry for entry in entries if entry.stamp >= self._since]
-            await self._confirm(pending)
+                    removals[bucket] = [entry for entry in pending[bucket] if not entry.live]
+            await self._confirm(pending, removals)
         finally:
             self.written.update(pending)
         if not pending:
             self._since = begun_at
             self._confirmed_pass = self._passes
 
-    async def _confirm(self, pending: Pending) -> None:
+    async def _confirm(self, pending: Pending, removals: Pending) -> None:
         """Remove the buckets that a member confirms. Some stay if the program has replaced a refused write."""
         delay = 0.0
         while not self._replica.is_closed:
@@ -109,7 +111,7 @@ class Flushing:
                     continue  # Members have the same options, so one more refusal isn't worth a dial.
                 self._obstacle = f"{member} doesn't answer"
                 with self._syncing.waiting_for(member):
-                    outcome = await self._ask(member, pending)
+                    outcome = await self._ask(member, pending, removals)
                 if not pending:
                     self.member = member
                     return
@@ -131,23 +133,31 @@ class Flushing:
             delay = RETRY.after(delay)
             await self._syncing.wait_for_change(self._name, self._replica, delay)
 
-    async def _ask(self, member: Atom, pending: Pending) -> Answer:
+    async def _ask(self, member: Atom, pending: Pending, removals: Pending) -> Answer:
         """Give a member what it lacks, and remove from ``pending`` what it then has."""
         # The digests leave tombstones out, so those are sent in any case.
-        tombstones: list[Entry] = []
-        async for some in in_slices(list(pending.values()), BUCKETS_PER_TURN):
-            tombstones += (entry for entry in chain(*some) if not entry.live)
-        if not await self._replica.deliver_entries(member, tombstones):
-            return "failed"
+        tombstones = list(chain.from_iterable(removals[bucket] for bucket in pending))
+        # A neighbour in the broadcast tree has the writes before our next message. Others get a round trip's time.
+        if tombstones or self._context.channel(member) is None:
+            answer: Answer = "complete" if await self._replica.deliver_entries(member, tombstones) else "failed"
+        else:
+            answer = await self._compare(member, pending)
+        if answer == "complete" and pending:
+            answer = await self._compare(member, pending)
+        if answer == "complete" and pending:
+            answer = await self._read_back(member, pending)
+        return answer
+
+    async def _compare(self, member: Atom, pending: Pending) -> Answer:
+        """Remove from ``pending`` the buckets in which a member has the same values as this copy."""
         equal = EqualBuckets(member, self._context.rng.getrandbits(30), self._state.map)
-        # Both share a ping. The check leaves second, so that it covers all that the digests show.
+        # Both share a round trip. The check leaves second, so that it covers all that the digests show.
         with self._replica.asking_for_digests(equal):
             stored = await self._files.ask(member, self._name)
-        if stored != "complete":
-            return stored
-        for bucket in equal.buckets & pending.keys():
-            del pending[bucket]
-        return await self._read_back(member, pending) if pending else "complete"
+        if stored == "complete":
+            for bucket in list(filter(equal.has, pending)):
+                del pending[bucket]
+        return stored
 
     async def _read_back(self, member: Atom, pending: Pending) -> Answer:
         receipt = MissingEntries(member)

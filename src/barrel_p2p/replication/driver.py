@@ -207,7 +207,7 @@ class ReplicaDriver(PeerDriver):
 
     @contextmanager
     def asking_for_digests(self, receipt: EqualBuckets) -> Iterator[None]:
-        """The block must ping a Python peer, whose answer follows its digests.
+        """The block must await another answer of a Python peer, which follows its digests.
 
         The receipt stays empty if the peer runs Erlang, lacks the replica, or is busy with a copy or a round.
         """

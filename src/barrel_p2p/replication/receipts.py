@@ -6,6 +6,7 @@ peer's buckets settle most entries. The peer then sends the buckets of the other
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Hashable, Iterable
 from typing import Any, Final
 
@@ -17,26 +18,24 @@ from barrel_p2p.term.types import Atom
 
 
 class EqualBuckets:
-    """Reads the peer's answer to the digest of a round that goes no further.
-
-    Attributes:
-        buckets: Those in which the peer has the same values as this copy. It is empty until the peer has answered.
-    """
+    """Reads the peer's answer to the digest of a round that goes no further."""
 
     def __init__(self, peer: Atom, number: int, ours: ORMap) -> None:
         self.peer: Final = peer
         self.number: Final = number
         self._ours = ours
-        self.buckets: set[int] = set()
+        self._are_equal = [False]  # for each of some equally wide ranges of buckets
+
+    def has(self, bucket: int) -> bool:
+        """Whether the peer has answered, and has shown the same values in a bucket as this copy had then."""
+        return self._are_equal[bucket * len(self._are_equal) // BUCKETS]
 
     def heard(self, message: Any) -> None:
         match message:
             case ("agreed", _, self.number, _):
-                self.buckets = set(range(BUCKETS))
+                self._are_equal = [True]
             case ("buckets", _, self.number, data) if theirs := read_sums(data):
-                ours = self._ours.sums(len(theirs))
-                width = BUCKETS // len(theirs)
-                self.buckets = {each for each in range(BUCKETS) if ours[each // width] == theirs[each // width]}
+                self._are_equal = list(map(operator.eq, self._ours.sums(len(theirs)), theirs))
 
 
 class MissingEntries:
