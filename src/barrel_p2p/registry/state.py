@@ -10,7 +10,7 @@ entry. A node that learns of the end by comparing copies reports ``ServiceUnregi
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 from msgspec import Struct, field
@@ -52,17 +52,21 @@ class Service:
     """The metadata that the instance was registered with."""
 
 
-_set_name, _set_pid, _set_node, _set_meta = (vars(Service)[slot.name].__set__ for slot in fields(Service))
+class _Draft:
+    """A ``Service`` that isn't frozen yet. Both have the same slots, so an object can change its class."""
+
+    __slots__ = Service.__slots__
 
 
 def new_service(name: Any, pid: Pid, node: Atom, meta: Mapping[Any, Any]) -> Service:
     """Make a ``Service`` quickly. The ``__init__`` of a frozen dataclass would be most of the cost of a lookup."""
-    service = object.__new__(Service)
-    _set_name(service, name)
-    _set_pid(service, pid)
-    _set_node(service, node)
-    _set_meta(service, meta)
-    return service
+    service: Any = _Draft()
+    service.name = name
+    service.pid = pid
+    service.node = node
+    service.meta = meta
+    service.__class__ = Service
+    return service  # type: ignore[no-any-return]
 
 
 # --- operations -------------------------------------------------------------------------------------------------------

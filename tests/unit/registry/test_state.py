@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import dataclasses
 import gc
 import json
+import pickle
 import sys
 import tracemalloc
 from typing import Any
@@ -20,10 +22,12 @@ from barrel_p2p.registry.state import (
     ProcessDown,
     Register,
     RegistryState,
+    Service,
     ServiceDown,
     ServiceRegistered,
     ServiceUnregistered,
     Unregister,
+    new_service,
     service_slices,
 )
 from barrel_p2p.replication.hlc import pack, to_term
@@ -496,3 +500,13 @@ def test_any_number_of_services_of_a_former_run_is_removed_at_once() -> None:
         for removals in here.merge(part, NOW + 9000).broadcast:
             there.merge(removals, NOW + 9000)
     assert len(there.entries) == 0
+
+
+def test_a_quickly_made_service_is_an_ordinary_one() -> None:
+    node = Atom("alice@127.0.0.1")
+    fields = ("db", Pid(node, 1, 0, 1), node, {"shard": 1})
+    service = new_service(*fields)
+    assert type(service) is Service
+    assert service == Service(*fields) == pickle.loads(pickle.dumps(service)) == dataclasses.replace(service)
+    with pytest.raises(dataclasses.FrozenInstanceError):
+        service.name = "other"  # type: ignore[misc]
