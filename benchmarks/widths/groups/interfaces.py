@@ -203,6 +203,20 @@ async def commands(n: int, cluster: LocalCluster) -> None:
     await _time_commands(node, "--help", "ping NODE", "call NODE m nothing", "doctor NODE", "top NODE --once")
 
 
+@group(1, admin_nodes=["*@*"], is_new=True)
+async def dashboard_command(n: int, cluster: LocalCluster) -> None:
+    [node] = cluster.nodes
+    bp.export_observer(node)
+    await _time_commands(node, "cookie token")
+    line = f"-m barrel_p2p.cli dashboard {node.name} --token-file token --port 0 --no-browser"
+    with timed("`barrel dashboard --token-file`, until its link", beside=START):
+        child = await asyncio.create_subprocess_exec(sys.executable, *line.split(), stdout=subprocess.PIPE)
+        output = await child.stdout.readline()
+        child.kill()
+        await child.wait()
+    assert b"http://" in output, output.decode()
+
+
 @group(100, 2000, admin_nodes=["*@*"], is_new=True)
 async def commands_for_data(n: int, cluster: LocalCluster) -> None:
     [node] = cluster.nodes

@@ -164,6 +164,17 @@ async def flush(n: int, cluster: LocalCluster) -> None:
     await each("a write with `flush`", 300, lambda key: ours.update({key: 1}) or ours.flush(), CALL)
 
 
+@group(100, 10_000, nodes=2)
+async def map_defaults(n: int, cluster: LocalCluster) -> None:
+    alice, bob = cluster.nodes
+    ours = await alice.maps.aopen("m")
+    repeat(write := "the write of a new key", n, lambda key: ours.__setitem__(key, 0))
+    repeat("`setdefault` of a new key", n, lambda key: ours.setdefault(n + key, 0), write)
+    repeat(read := "the read of a key", n, lambda key: ours[key])
+    repeat("`setdefault` of a present key", n, lambda key: ours.setdefault(key, 0), read)
+    await each("`aopen` of a map with 2n keys", 1, lambda _: bob.maps.aopen("m"), clock="wall")
+
+
 async def _time_topics(name: str, sender: Any, receiver: Any, topics: list[str]) -> None:
     async with AsyncExitStack() as stack:
         with timed(f"{name}: `listen`", len(topics)):

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
+from typing import Any
 
-from barrel_p2p import client, receive
+from barrel_p2p import Node, client, receive
 from barrel_p2p.testing import LocalCluster
 from barrel_p2p.testing.world import World
 from benchmarks.widths.parts import Cart, enter
@@ -59,6 +61,20 @@ async def testing(n: int) -> None:
     await each("the start of a client", 1, lambda _: visitor.start(), clock="wall")
     await each("the stop of a client", 1, lambda _: visitor.stop(), clock="wall")
     await each("the stop of a `LocalCluster`", 1, lambda _: cluster.__aexit__(None, None, None), clock="wall")
+
+
+async def _start_and_stop(**options: Any) -> None:
+    async with Node("alone@127.0.0.1", listen_port=0, **options):
+        pass
+
+
+@group(1, nodes=0, is_new=True)
+async def default_secret(n: int) -> None:
+    await _start_and_stop(data_dir="first")  # It loads the modules, and makes the user's secret.
+    secret = secrets.token_urlsafe()
+    given = "the start and stop of a node with a `cluster_secret`"
+    await each(given, 10, lambda _: _start_and_stop(data_dir="given", cluster_secret=secret))
+    await each("the same without a secret", 10, lambda _: _start_and_stop(data_dir="default"), given)
 
 
 @group(3, 10, nodes=0)
