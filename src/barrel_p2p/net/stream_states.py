@@ -11,7 +11,13 @@ from enum import Enum, auto
 from typing import Final
 
 
-class Inbound(Enum):
+class _Key(Enum):
+    """A key of the tables. ``Enum`` hashes in Python, which would be most of the cost of a transition."""
+
+    __hash__ = object.__hash__
+
+
+class Inbound(_Key):
     """The peer's half. Bytes that have arrived can be read in any state."""
 
     #: This node has opened the stream, and the peer has neither accepted nor refused it.
@@ -22,7 +28,7 @@ class Inbound(Enum):
     ENDED = auto()
 
 
-class Outbound(Enum):
+class Outbound(_Key):
     """Our half."""
 
     #: The program may write.
@@ -41,7 +47,7 @@ class Outbound(Enum):
     RESET = auto()
 
 
-class Event(Enum):
+class Event(_Key):
     """The causes of a transition."""
 
     #: The program has closed our half.
