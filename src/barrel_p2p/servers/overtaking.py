@@ -1,4 +1,4 @@
-"""Keeps a message from overtaking a deferred call of its own sender. Read ``waiting.py`` first.
+"""Keeps a message from overtaking a deferred call of its own sender. Read ``deferring.py`` first.
 
 Only calls are deferred for a slow node. A plain message can't be, because it doesn't name its sender. A cast must not
 be, because other nodes' calls go on meanwhile: if A casts "put" and then tells B, which calls "get", B would miss the
@@ -29,7 +29,7 @@ class _Behind(Enum):
     OVERTAKES = auto()  # No deferred call will run before the server has handled further messages.
     AFTER_CALL = auto()  # A deferred call can run now, and is chosen before the next receive.
     AFTER_GATE = auto()  # A deferred call can run once its connection has room. The process sleeps until then.
-    AFTER_WAKE = auto()  # That connection has just got room, and the server is about to hear of it.
+    AFTER_WAKE = auto()  # That connection has just got room. The server hears of it when its receives give way.
 
 
 def put_back_if_behind(loop: ServerLoop, slow: SlowCallers, message: Any, can_run: Callable[[str], bool]) -> bool:

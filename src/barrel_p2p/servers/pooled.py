@@ -93,7 +93,7 @@ class PooledLoop(ServerLoop):
         """An object that stands for each unfinished cast. The running ones come first, and one may come twice."""
         if self.methods is not None:
             yield from (from_ for from_ in self.methods.running.values() if is_one_way(from_[1]))
-        held = () if self.waiting is None else self.waiting.queue.calls.values()
+        held = () if self.waiting is None else self.waiting.held.calls.values()
         messages = chain([self.message], (call.message for call in held), self.process.mailbox)
         for message in filter(is_cast, messages):
             yield message[1] if is_call(message) else message  # A task keeps only the ``from_`` of a typed cast.
@@ -139,12 +139,21 @@ class PooledLoop(ServerLoop):
                 return False
             if not self.orphans.watch.is_on:
                 self.orphans.watch.start()
-        return self.waiting is None or await super()._admits(message)
+        return self.waiting is None or self._is_part_of_plain_flood(alias) or await super()._admits(message)
+
+    def _is_part_of_plain_flood(self, alias: Reference | None) -> bool:
+        """A shortcut for a full mailbox, in which nothing could make this message wait. It changes no outcome."""
+        calls = self.calls
+        is_alone = not self.process.mailbox  # It may end an idle time, which the listener must hear of.
+        if is_alone or calls.queueing.may_lack_room or calls.deferring.is_active:
+            return False
+        deadlines = calls.queueing.queue.deadlines
+        return not deadlines or alias not in deadlines
 
     def _skip(self, alias: Reference, request: Any) -> None:
         self.timeout = self.last_timeout  # no callback has run that could set it again
         if self.waiting is not None:
-            self.waiting.queue.deadlines.pop(alias, None)
+            self.waiting.queueing.queue.deadlines.pop(alias, None)
         self._count_dropped(self._method_name(request))
 
     def _answer(self, request: Any, address: Any, tag: Any, result: Any) -> None:
