@@ -52,6 +52,7 @@ class Parameters:
 
     Attributes:
         positional: The names of the parameters that have a position, without ``self``.
+        defaults: The values of the parameters that have a default.
         shapes: The classes of the elements of requests that have passed as they were. A further one needs no check.
     """
 
@@ -60,6 +61,7 @@ class Parameters:
         self.signature = signature_of(function)
         parameters = self.signature.parameters.values()
         self.positional = positional_names(self.signature)
+        self.defaults = {each.name: each.default for each in parameters if each.default is not each.empty}
         self._named = {each.name for each in parameters if each.kind == each.POSITIONAL_OR_KEYWORD}
         self.shapes: set[tuple[type, ...]] = set()
 

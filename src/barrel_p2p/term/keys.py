@@ -49,12 +49,15 @@ def term_key(term: Any) -> Hashable:
         return term  # type: ignore[no-any-return]
     if kind is str:
         return term.encode()  # type: ignore[no-any-return]
-    data = encode_number(term) if kind is int else canonical(term)
-    tag = data[0]
-    if tag == _BINARY:
-        return data[5:]
-    if tag in (_SMALL_ATOM, _ATOM):
-        return Atom(data[2 if tag == _SMALL_ATOM else 3 :].decode())
+    if kind is int:
+        data = encode_number(term)
+    else:
+        data = canonical(term)
+        tag = data[0]
+        if tag == _BINARY:
+            return data[5:]
+        if tag in (_SMALL_ATOM, _ATOM):
+            return Atom(data[2 if tag == _SMALL_ATOM else 3 :].decode())
     key = (data,)
     untrack(key)  # else the garbage collector would walk over each table that gets such a key
     return key

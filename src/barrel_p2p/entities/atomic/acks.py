@@ -91,10 +91,11 @@ class Acks:
 
     # --- pinned replies, which soon expire if their ticket is lost ----------------------------------------------------
 
-    def add(self, to: ServerName, ticket: bytes, reply_bytes: int) -> None:
-        """The caller of a ticket won't retry."""
-        address = id_of(to.name)
-        waiting = self._waiting.setdefault(address, _Waiting(to))
+    def add(self, to: ServerName, address: Hashable, ticket: bytes, reply_bytes: int) -> None:
+        """The caller of a ticket won't retry. ``address`` is the ``id_of`` its callee."""
+        waiting = self._waiting.get(address)
+        if waiting is None:
+            waiting = self._waiting[address] = _Waiting(to)
         waiting.total += reply_bytes - waiting.sizes.get(ticket, 0)
         waiting.sizes[ticket] = reply_bytes
         waiting.uncarried.append(ticket)
@@ -110,7 +111,7 @@ class Acks:
         waiting = self._waiting.get(address)
         if waiting is None:
             return []
-        self.remove(address, [own])
+        waiting.total -= waiting.sizes.pop(own, 0)
         tickets = [ticket for ticket in waiting.uncarried if ticket in waiting.sizes]
         waiting.uncarried.clear()
         return tickets

@@ -6,7 +6,7 @@ import dataclasses
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -17,6 +17,8 @@ from barrel_p2p.servers.methods import KEYWORDS, Method
 from barrel_p2p.term import classes, models, plain_classes
 from barrel_p2p.term.former_keys import former_form
 from barrel_p2p.term.keys import canonical
+
+_SCALARS: Final = frozenset((str, bytes, int, float))
 
 
 def normal_digest(method: Method, request: Any) -> bytes | None:
@@ -42,13 +44,12 @@ def _normal_request(method: Method, request: Any) -> Any | None:
     keywords = {}
     if is_signal(request, KEYWORDS, 3):
         _, request, keywords = request
-    signature = method.parameters.signature
     parts = request if type(request) is tuple else (request,)
-    defaults = {name: each.default for name, each in signature.parameters.items() if each.default is not each.empty}
-    if not (defaults or keywords) and {str, bytes, int, float}.issuperset(map(type, parts[1:])):
+    defaults = method.parameters.defaults
+    if not (defaults or keywords) and _SCALARS.issuperset(map(type, parts[1:])):
         return None
     try:
-        bound = signature.bind(*parts, **keywords)
+        bound = method.parameters.signature.bind(*parts, **keywords)
         # A named tuple arrives as a tuple, so only the annotation knows its defaults.
         rebuilt = {name: method.parameters.rebuilt(name, value) for name, value in bound.arguments.items()}
         bound.arguments = _without(defaults, rebuilt)

@@ -17,7 +17,6 @@ day for which any external id is remembered. A call with an ``idempotency_key`` 
 
 from __future__ import annotations
 
-from contextlib import suppress
 from itertools import count
 from math import ceil, inf
 from typing import Any, Final
@@ -26,7 +25,7 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic import wire
 from barrel_p2p.entities.atomic.acks import Acks
 from barrel_p2p.entities.atomic.outgoing import MARGIN_S, AtomicCall
-from barrel_p2p.entities.atomic.running import current_run
+from barrel_p2p.entities.atomic.running import Run, current_run
 from barrel_p2p.entities.atomic.verdicts import Verdict, final_error, in_doubt, judge, public_error
 from barrel_p2p.entities.atomic.wire import NOT_ATOMIC, CallHeader, digest
 from barrel_p2p.entities.keys import id_of
@@ -63,7 +62,7 @@ class AtomicCalls:
                 "would stay in effect if its own failed. Use an outbox: `await self.remind_after(idempotency_key(), 0, "
                 "payload=...)` here, and the call with `request_id=idempotency_key()` in handle_reminder"
             )
-        call = AtomicCall(to, request, names, timeout, given_id, self._header(request, given_id))
+        call = AtomicCall(to, id_of(to.name), request, names, timeout, given_id, self._header(request, given_id))
         if run is not None and given_id is not None:  # Without an id, a second run would make a new call.
             call.join(run)
         try:
@@ -102,7 +101,8 @@ class AtomicCalls:
         deadline = self._context.now() + call.retry_s
         for attempt in count(1):
             try:
-                await self._check_claim(call, attempt, deadline)
+                if call.run is not None:
+                    await self._check_claim(call.run, attempt, deadline)
                 timeout = self._timeout_for(call, attempt, deadline)
                 if timeout is None:
                     break
@@ -123,11 +123,9 @@ class AtomicCalls:
             await self._context.sleep(pause)
         raise final_error(call)
 
-    async def _check_claim(self, call: AtomicCall, attempt: int, deadline: float) -> None:
+    async def _check_claim(self, run: Run, attempt: int, deadline: float) -> None:
         """Raise unless the store confirms that the process of a call's run still owns its entity."""
-        if call.run is None:
-            return
-        entity = call.run.entity
+        entity = run.entity
         # A recent answer spares the first attempt a visit to the store. The guard's margin covers its age.
         max_age_s = MARGIN_S / 2 if attempt == 1 else 0
         try:
@@ -148,8 +146,7 @@ class AtomicCalls:
 
     async def _attempt(self, call: AtomicCall, timeout: float) -> Any:
         header = call.header
-        address = id_of(call.to.name)
-        header.acknowledged = self._acks.to_carry(address, call.ticket)  # those of earlier calls to this callee
+        header.acknowledged = self._acks.to_carry(call.address, call.ticket)  # those of earlier calls to this callee
         header.pinned_s = min(ceil(call.pinned_s), wire.MAX_PINNED_S)
         if call.run is not None:
             header.step = len(call.run.holds)  # A callee gives more room to a run that keeps many replies.
@@ -158,17 +155,18 @@ class AtomicCalls:
             header.step -= 1  # The reply of this call doesn't count.
         request = ATOMIC, (wire.encode_header(header), call.given_id), call.request
         reply = await gen_call(GEN_CALL, call.to, request, timeout, self._runtime, call.names)
-        self._acks.remove(address, header.acknowledged)
+        self._acks.remove(call.address, header.acknowledged)
         return reply
 
     def _answered(self, call: AtomicCall, reply: Any) -> None:
         """Acknowledge a reply, or leave that to the run that may ask for it again."""
-        size = 0
-        with suppress(EncodeError):  # The reason of a refusal on this node may be any value.
+        try:
             size = len(self._context.codec.encode(reply))
+        except EncodeError:  # The reason of a refusal on this node may be any value.
+            size = 0
         run, hold = call.run, call.hold
         # A call in a task may end after its run. If that run's result isn't stored, it is repeated, so its hold stays.
         if run is None or hold is None or (run.is_stored and not run.is_open):
-            self._acks.add(call.to, call.ticket, size)
+            self._acks.add(call.to, call.address, call.ticket, size)
         elif run.is_open:
             run.reply_bytes[hold] = size

@@ -191,14 +191,14 @@ class AtomicMethods:
         archive = self._archive(entity, state)
         if archive.rules_out(state.replies.chains, id_):
             return None
-        with entity.lease.waiting_for_pages():
+        with entity.lease.unmeasured_wait():
             return await archive.find(state.replies.chains, id_)
 
     async def _add_pages(self, entity: EntityProcess, state: AtomicState) -> None:
         """Move the settled replies to pages. The record names these with its next write, and until then has both."""
         replies = state.replies
         while replies.fills_page() and (replies.chains or entity.lease.layout.may_have_pages):
-            with entity.lease.waiting_for_pages():
+            with entity.lease.unmeasured_wait():
                 chains, ids = await self._archive(entity, state).add(replies.chains, replies.settled())
             if not ids:
                 return

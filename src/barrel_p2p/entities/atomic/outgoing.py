@@ -27,6 +27,7 @@ this run. A key of another run counts as any given id, except that no key ever d
 
 from __future__ import annotations
 
+from collections.abc import Hashable
 from math import ceil, inf
 from typing import Any, Final
 
@@ -51,6 +52,7 @@ class AtomicCall(Struct):
     Invariant: only a call with a ``run`` and an external id has a ``hold``.
 
     Attributes:
+        address: The ``id_of`` the callee.
         given_id: The id that the program has chosen, or None.
         run: The run that would repeat this call with the same id.
         hold: It exists while the reply is to be held for that run.
@@ -62,6 +64,7 @@ class AtomicCall(Struct):
     """
 
     to: ServerName
+    address: Hashable
     request: Any
     names: tuple[str, ...]
     timeout: float

@@ -37,6 +37,7 @@ from barrel_p2p.entities.record.record import (
     Record,
     Reply,
     encode_entry,
+    living,
 )
 
 MAX_SETTLED: Final = 64  # So many settled replies go to a page. Each write carries them, and a page costs two writes.
@@ -181,9 +182,8 @@ class Replies:
             if self._all[oldest].until_ms > wall_ms:
                 break
             self._evict(oldest)
-        if self.chains:
-            self.chains = tuple(chain for chain in self.chains if chain.until_ms > wall_ms)
-        aging_ms = min(self._aging_ms.values(), default=None)
+        self.chains = living(self.chains, wall_ms)
+        aging_ms = min(self._aging_ms.values()) if self._aging_ms else None
         self.stored = EncodedReplies(self._all, self._entries.values(), aging_ms)
         self.has_aged = False
         return replace(record, replies=self.stored, chains=self.chains)
@@ -241,18 +241,20 @@ class Replies:
     def _put(self, id_: bytes, reply: Reply) -> None:
         self._set(id_, reply)
         size = len(reply.value)
-        if reply.is_external and size and not reply.is_held:
+        is_held = reply.is_held
+        is_only_guarded = bool(reply.pinned_s) and _is_only_guarded(reply)
+        if reply.is_external and size and not is_held:
             self._recent.add(id_, size)
-            if not reply.pinned_s or _is_only_guarded(reply):
+            if not reply.pinned_s or is_only_guarded:
                 self._settled.add(id_, size)
         else:
             self._recent.discard(id_)
         if not reply.pinned_s:
             return
         self._deadlines[id_] = self._context.now() + reply.pinned_s
-        if reply.is_held:
+        if is_held:
             self._held.add(id_, size)
-        elif _is_only_guarded(reply):
+        elif is_only_guarded:
             self._held.add(id_, 0)
         else:
             self._pinned.add(id_, size)

@@ -128,8 +128,7 @@ class StateLease:
 
     async def renew(self) -> bool:
         """Wait until the store says whether the process still has the newest state."""
-        with self._waits.watch(self._key) as wait:
-            wait.is_measured = False  # This read may overtake the writes, and would hide their queue.
+        with self.unmeasured_wait() as wait:  # This read may overtake the writes, and would hide their queue.
             while not self.is_valid():
                 try:
                     claim = await self._claimed()
@@ -149,15 +148,14 @@ class StateLease:
     async def require_records(self) -> None:
         """Call this before a record is written. The first one on a host waits for the store, and callers learn why."""
         if not self._states.layout.has_records:
-            with self._waits.watch(self._key) as wait:
-                wait.is_measured = False  # It happens once, and says nothing about the next request.
+            with self.unmeasured_wait():  # It happens once, and says nothing about the next request.
                 await self._states.layout.require_records()
 
     def pages(self) -> Pages:
         return Pages(self._states.store, self._states.kind, self._key.part)
 
-    def waiting_for_pages(self) -> Wait:
-        """A block in which callers learn why the key waits. It has many requests, so it measures no write."""
+    def unmeasured_wait(self) -> Wait:
+        """A block in which callers learn why the key waits. Its time doesn't count as that of a write."""
         wait = self._waits.watch(self._key)
         wait.is_measured = False
         return wait

@@ -26,7 +26,7 @@ import msgspec
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
-from barrel_p2p.entities.record.record import EXTERNAL_MS, SKEW_MS, Chain, PageLink, Record, Reply
+from barrel_p2p.entities.record.record import EXTERNAL_MS, SKEW_MS, Chain, PageLink, Record, Reply, living
 from barrel_p2p.entities.record.record import decode as decode_record
 from barrel_p2p.errors import DecodeError, StaleEpoch
 from barrel_p2p.storage import due
@@ -169,7 +169,7 @@ async def for_backup(
         if is_whole or is_last_try:
             break
         record = decode_record(await store.read(kind, row))  # The key may have been deleted meanwhile.
-    chains = tuple(chain.frozen(wall_ms) for chain in record.chains if chain.until_ms > wall_ms)
+    chains = tuple(chain.frozen(wall_ms) for chain in living(record.chains, wall_ms))
     if data := replace(record, chains=chains).encode():
         yield row, data
 

@@ -201,6 +201,14 @@ class Chain(Struct, frozen=True, array_like=True, gc=False):
         return replace(self, as_of_ms=self.as_of_ms or wall_ms)
 
 
+def living(chains: tuple[Chain, ...], wall_ms: int) -> tuple[Chain, ...]:
+    """The chains that have not expired. Each write asks, and nearly always gets its argument back."""
+    for chain in chains:
+        if chain.until_ms <= wall_ms:
+            return tuple(each for each in chains if each.until_ms > wall_ms)
+    return chains
+
+
 class EncodedReplies(dict[bytes, Reply]):
     """Replies with their MessagePack, so that a write doesn't encode all of them again.
 
@@ -312,7 +320,7 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
             aged = reply.aged(wall_ms)
             if aged is not None:
                 kept[id_] = aged
-        chains = tuple(chain for chain in self.chains if chain.until_ms > wall_ms)
+        chains = living(self.chains, wall_ms)
         return self if kept == self.replies and chains == self.chains else replace(self, replies=kept, chains=chains)
 
     def with_holds(self, run: bytes, listed: RunHolds) -> Record:
