@@ -4,6 +4,7 @@ import asyncio
 import gzip
 import io
 import runpy
+import shlex
 import zipfile
 from collections import Counter
 from itertools import count
@@ -447,6 +448,17 @@ async def test_the_reminders_of_a_restore_that_broke_off_wait_for_the_next_one(w
 
 
 # --- what is refused --------------------------------------------------------------------------------------------------
+
+
+@story
+async def test_the_advice_on_a_closed_map_can_be_pasted_into_a_shell(world, tmp_path):
+    _, hosts, ops = await open_shop(world, tmp_path)
+    await hosts[0].run(lambda: hosts[0].node.maps.open("old; prices", persist=True))
+    await hosts[0].run(hosts[0].node.maps.close, "old; prices")
+    with pytest.raises(Refused) as refusal:
+        await ops.back_up()
+    _, _, advice = str(refusal.value).partition("pass ")
+    assert shlex.split(advice) == ["--without", "old; prices"]
 
 
 @story
