@@ -388,6 +388,8 @@ class Options(MembershipOptions):
             good = isinstance(secret, str) and min(map(len, secret.split() or [""])) >= MIN_SECRET
             if not good or len(secret) > MAX_COOKIE:  # the message doesn't contain the value
                 text = f"cluster_secret must have {MIN_SECRET} to {MAX_COOKIE} characters: `barrel cookie` makes one"
+                if isinstance(secret, str) and len(secret.split()) > 1:
+                    text += ". White space separates several secrets, so each word needs that length"
                 raise ConfigError(text, "cluster_secret")
             if self.over_tcp:
                 text = f"cluster_secret needs the carrier barrel_p2p: {self.proto_dist} has no keys of nodes"

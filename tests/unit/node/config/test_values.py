@@ -109,6 +109,7 @@ def test_texts_for_booleans(place: Place) -> None:
         ("data_dir", "$HOME/state", "contains a variable"),
         ("data_dir", "~no-such-user/state", "no home directory"),
         ("cluster_secret", "None", "must have 32"),
+        ("cluster_secret", "a phrase of more than thirty-two characters", "White space separates"),
         ("entity_store", "None", "must be a URL"),
     ],
 )
