@@ -28,6 +28,7 @@ log = logging.getLogger("barrel_p2p.disk")
 LOCK_WAIT = 2.0
 OWN_LOCK_WAIT = 60.0
 NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
+MORE_THREADS = "this process may start no more threads: raise its limit (ulimit -u, TasksMax= of systemd)"
 PROBE_FILES = 4  # SQLite opens a database, its log, the index of the log, and their directory.
 PROBE_BYTES = 16 << 10  # for each; a new database takes about as much in all
 #: Ends the error about a file without a version, in which a later layout looks like damage.

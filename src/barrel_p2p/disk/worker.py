@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Protocol, TypeVar
 
 from barrel_p2p._native import SqlThread
 from barrel_p2p.disk.database import Database, Outcome, SqlError, Statement
+from barrel_p2p.disk.files import MORE_THREADS, remedy
 from barrel_p2p.errors import StoreError
 from barrel_p2p.support.executors import OrderedExecutor
 from barrel_p2p.support.futures import set_exception, set_result
@@ -48,8 +50,8 @@ class LocalWorker:
             try:
                 self._scripts = _Scripts(asyncio.get_running_loop())
             except OSError as error:
-                text = f"could not start a thread for the disk: {error}; raise the limits on open files and threads"
-                raise StoreError(text) from None
+                advice = MORE_THREADS if error.errno == errno.EAGAIN else remedy(error.errno)
+                raise StoreError(f"could not start a thread for the disk: {advice}") from None
         return self._scripts.submit(database, script)
 
     def close(self) -> None:

@@ -24,6 +24,7 @@ from typing import Any, Final
 
 from barrel_p2p import _native
 from barrel_p2p._native import NO_MESSAGE as NO_MESSAGE
+from barrel_p2p.disk.files import MORE_THREADS
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.net.connection import GAVE_WAY, STOPPING, CloseKind, CloseReason
 from barrel_p2p.net.quic_connection import REPORTS, QuicConnection
@@ -145,7 +146,7 @@ class QuicTransport(Transport):
 
         Raises:
             NotConnected: Nobody answered in time, or the handshake failed. The message says how.
-            OSError: This process may open no more files.
+            OSError: This process may open no more files, or start no more threads.
         """
         started = self.loop.time()
         endpoint = self._endpoint or self._open(None)
@@ -364,7 +365,10 @@ class QuicTransport(Transport):
                 self._codec, self.wake, listen=listen, options=self._options, **self._identity
             )
         except OSError as error:
-            assert listen is not None
+            if listen is None:
+                raise
+            if isinstance(error, BlockingIOError):  # No bind fails so, but the start of the endpoint's thread does.
+                raise ConfigError(f"can't start the thread that watches the network: {MORE_THREADS}") from error
             raise cannot_bind("UDP", *listen, error) from error
         self._readers.add(self._endpoint.alarm_fd, self._drive)
         if self._endpoint.ports_fd is not None:
