@@ -2,11 +2,15 @@
 
 Each node that has a map open, a *holder*, has a copy. No copy is the master, so a new copy has *caught up* only when it
 has merged each of the others. The nodes that it must merge are its *sources*: the holders that the cluster knows, and
-the members that may be holders (see ``holders.py``). A node that is gone is no source, because nobody waits for it.
+the members that may be holders (see ``holders.py``). A node is *gone* once it has stopped, its lease has ended, or
+its port is closed. Then it is no source, because nobody waits for it.
 
 Asking each source would connect all holders with each other. So the answer to a pull also names the copies that its
-sender has merged, and those count as merged too. A node asks its connected peers first, and dials a source only if they
-don't cover it. Usually the first answer covers all.
+sender has merged, and those count as merged too. A node first asks the peers that are *near*: connected, and not
+silent. It dials a source only if they don't cover it. Usually the first answer covers all.
+
+A large copy arrives in parts. If it breaks off, its entries so far stay, but its sender doesn't count as merged. Such a
+*broken copy* is the one case in which a node may wait for a source that is gone: see ``_step_after_broken_copy``.
 
 ``catch_up`` is a loop. Sources come and go meanwhile, so each turn derives its step anew::
 
@@ -16,7 +20,7 @@ don't cover it. Usually the first answer covers all.
     AWAIT_LEASES  No source is missing. But a holder may only seem gone, because its lease is still under way.
     DONE          No source is missing, and the leases are known.
 
-Invariant: a failed pull merges nothing. So a source ends its part only by being merged, or by being gone.
+Invariant: after a failed pull, no further node counts as merged. So a source is missing until it is merged or gone.
 Invariant: the merged nodes only grow, and only the failed ones are forgotten between rounds.
 Invariant: a copy that is ``DONE`` warns if it knows of entries that have gone with their holders.
 """
@@ -163,6 +167,7 @@ class Syncing:
         holders = self._holders.of(progress.name)
         candidates = dict.fromkeys([*untried, *holders])
         near = [node for node in candidates if self.is_near(node) and node not in progress.failed]
+        # A random choice spreads the work of many new copies. A known holder is the likeliest to cover the others.
         last_resort = self._kernel.rng.choice([node for node in untried if node in holders] or untried)
         for peer in dict.fromkeys([*near, last_resort]):
             outcome = await self._copy_from(progress.replica, peer)
@@ -173,7 +178,8 @@ class Syncing:
             progress.merged.update(covered)
             progress.replica.tell(CopiesMerged(covered))
             has_advanced = not progress.merged.isdisjoint(untried)
-            if has_advanced or last_resort not in self.sources(progress.name):
+            is_plan_outdated = last_resort not in self.sources(progress.name)  # It has gone meanwhile.
+            if has_advanced or is_plan_outdated:
                 return
 
     def _also_covered(self, outcome: Outcome, untried: list[Atom]) -> list[Atom]:
@@ -219,10 +225,8 @@ class Syncing:
         name, replica = progress.name, progress.replica
         half_copied = replica.machine.incomplete_from
         lost = [] if half_copied is None else [half_copied]
-        holders = self._holders.of(name)
-        has_living_holder = any(not self._table.is_gone(self._table[node]) for node in holders)
-        if not has_living_holder:
-            lost += holders + self._holders.lost(name)
+        if not self._remaining_holders(name):
+            lost += self._holders.of(name) + self._holders.lost(name)
         if lost:
             log.warning("the map %s may lack entries, because the copy on %s is out of reach", name, lost[0])
         replica.tell(CaughtUp())
@@ -244,34 +248,36 @@ class Syncing:
 
     def sources(self, name: Atom) -> list[Atom]:
         """The other nodes that may have entries of a map, and that aren't gone."""
-        holders = self._holders.of(name)
-        nodes = dict.fromkeys([*self._known_sources(holders), *self._possible_sources(holders)])
-        return [node for node in nodes if node != self._kernel.name and not self._is_gone(node, holders)]
+        holders = self._remaining_holders(name)
+        # Clients deliver their writes to members. So they count only if no member has the map.
+        known = self._members_among(holders) or holders
+        possible = self._possible_holders(with_clients=not holders)
+        others = [node for node in possible if node != self._kernel.name and not self._is_gone(node)]
+        return list(dict.fromkeys([*known, *others]))
 
-    def _known_sources(self, holders: list[Atom]) -> list[Atom]:
-        """Clients deliver their writes to members. So they count only if no member has the map."""
-        return self._members_among(holders) or holders
+    def _remaining_holders(self, name: Atom) -> list[Atom]:
+        """The holders that aren't gone. A dial to a wrong port must not make a living holder's copy count as empty."""
+        listed = self._holders.of(name)
+        return [node for node in listed if self._table[node].may_have_wrong_address or not self._is_gone(node)]
 
-    def _possible_sources(self, holders: list[Atom]) -> list[Atom]:
-        """The nodes that may have opened the map, although the cluster doesn't list them as its holders.
+    def _possible_holders(self, *, with_clients: bool) -> list[Atom]:
+        """The nodes that may have opened a map, although the cluster doesn't list them as its holders.
 
-        The news of that may still be under way from any node that talks to this one. Erlang nodes send no such news.
+        The news of that may still be under way from a neighbour, or from another member that is near. And the list of
+        some members' maps is unknown, such as that of an Erlang node.
         """
         neighbours = self._overlay.responsive
-        if holders:  # As above, clients count only as the last resort.
+        if not with_clients:
             neighbours = self._members_among(neighbours)
         members = dict.fromkeys([*self._table.members(), *self._members_among(self._overlay.linked)])
-        return [*neighbours, *(node for node in members if self.is_near(node) or self._holders.is_unknown(node))]
+        unsure = [node for node in members if self.is_near(node) or self._holders.is_unknown(node)]
+        return [*neighbours, *unsure]
 
     def _members_among(self, nodes: Iterable[Atom]) -> list[Atom]:
         return [node for node in nodes if not self._table[node].is_client]
 
-    def _is_gone(self, node: Atom, holders: list[Atom]) -> bool:
-        """A dial to a wrong port must not make the copy of a living holder count as empty."""
-        peer = self._table[node]
-        if peer.may_have_wrong_address and node in holders:
-            return False
-        return self._table.is_gone(peer)
+    def _is_gone(self, node: Atom) -> bool:
+        return self._table.is_gone(self._table[node])
 
     def is_near(self, node: Atom) -> bool:
         """Whether asking a node needs no dial and no wait."""

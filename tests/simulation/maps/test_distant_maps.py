@@ -232,6 +232,23 @@ async def test_synced_warns_if_the_only_source_is_cut_off_but_not_if_it_closes(w
         assert len(copy) < len(LARGE) and "out of reach" in warnings_of(world, "map stock")[-1].text
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("delay_s", [0, 1, 5, 20])
+@pytest.mark.parametrize("end", ["kill", "power_off"])
+@story
+async def test_a_new_copy_gets_the_entries_of_a_client_when_the_last_member_with_them_has_died(world, end, delay_s):
+    contact, new, old = await world.cluster(3)
+    await opened(old, {"apples": 3})
+    client = await world.client(contact_nodes=[contact.name])
+    await client.run((await opened(client)).synced)
+    await asyncio.sleep(5)
+    getattr(old, end)()
+    await asyncio.sleep(delay_s)
+    copy = await opened(new)
+    await new.run(copy.synced)
+    assert copy == {"apples": 3}
+
+
 @story
 async def test_a_map_that_is_closed_before_the_join_warns_if_nobody_takes_its_writes(world):
     (contact,) = await world.cluster(1)
