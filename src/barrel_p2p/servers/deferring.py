@@ -4,6 +4,13 @@ A node is *slow* from the reply that fills its connection until the connection's
 meanwhile. ``SlowCallers`` orders them in queues, its *lanes*. A node has one lane for each method with a
 ``max_concurrency``, and one for all other methods.
 
+Deferred calls have three consequences for the server:
+
+- A later message of their senders must not overtake them: ``put_back_if_overtaking``.
+- The server isn't idle, although its mailbox is empty, so its timeout must not begin: ``wait_for_mail``.
+- A pool's call ends only when its node has taken the reply. So its beginning and its reply are reported, for
+  ``ReplyTimes``: ``begin``, ``end_handler`` and ``end_with``.
+
 Invariant: ``_slow`` exists whenever a node is slow or a call is deferred. Without it, no method here has work to do.
 """
 
@@ -63,8 +70,9 @@ class Deferring:
             await self._slow.wait_for_channels()
 
     def stop(self) -> None:
-        """Forget which nodes are slow. No call may be deferred."""
+        """Forget which nodes are slow. The deferred calls must have been removed before."""
         self._slow = None
+        self._report_reply = None
 
     # --- deferred calls -----------------------------------------------------------------------------------------------
 
@@ -86,30 +94,27 @@ class Deferring:
     def add(self, call: Call) -> None:
         assert self._slow is not None
         self._slow.add(call)
-        if call.method not in self._queueing.limits:  # ``HeldCalls`` has taken the deadlines of the other calls.
+        if call.method not in self._queueing.limits:
+            # The loop judges the deadline of such a call when it gets it back, so it must know since when it waits.
             self._loop._note_deferred(call.message)
 
     def remove(self, call: Call) -> None:
         assert self._slow is not None
         self._slow.discard(call)
         if self._idle_waiter is not None and not self.has_calls:
-            self._idle_waiter.set_result(None)
+            self._idle_waiter.set_result(None)  # A message may have ended the wait already, which does no harm.
 
     def abandoned(self, is_awaited: Callable[[Call], bool]) -> list[Call]:
         return [] if self._slow is None else self._slow.abandoned(is_awaited)
 
     def next_call(self) -> Call | None:
-        """The deferred call whose turn it is. Its node has then had that turn."""
+        """The deferred call whose turn it is. A method with a lane of its own gets a turn only while it has room."""
         if self._slow is None:
             return None
         call = self._slow.next_call(self._queueing.has_room, has_mail=bool(self._process.mailbox))
         if call is not None:
             self._slow.took_turn(call)
         return call
-
-    def has_checked_room(self, call: Call) -> bool:
-        """Whether ``next_call`` has checked the room for this call. It can only for a method with a lane of its own."""
-        return call.method in self._queueing.limits
 
     async def wait_for_mail(self) -> None:
         """Wait until the mailbox has a message, or no call is deferred. Only then does the server's timeout begin."""
@@ -123,7 +128,7 @@ class Deferring:
                 process.waiter = None
                 self._idle_waiter = None
 
-    # --- running calls: a pool measures how long the replies to a slow node take, see ``ReplyTimes`` ------------------
+    # --- running calls ------------------------------------------------------------------------------------------------
 
     def begin(self, call: Call, run: Run) -> None:
         times = None if self._slow is None else self._slow.times_of(call)
@@ -138,7 +143,8 @@ class Deferring:
         if self._report_reply is not None:
             self._report_reply()
             self._report_reply = None
-        if not self._process.mailbox:  # Otherwise it may have further calls of a node that seems idle.
+        # A node is idle when it isn't slow, and no call of it waits or runs. The mailbox may have further ones.
+        if not self._process.mailbox:
             self._slow.forget_idle_nodes()
         if self._slow.is_idle:
             self._slow = None

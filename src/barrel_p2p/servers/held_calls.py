@@ -7,8 +7,8 @@ timeout, its cancellation or its connection. A call is *abandoned* once that has
 The loop checks that before it runs a call. But some calls may never get that far, and are dropped here:
 
 - A method with a ``max_concurrency`` may never have room again. So its calls are dropped when their monitors end.
-- Under overload, calls with too little time left go last, and may never get a turn. So ``drop_abandoned_in`` looks at
-  the oldest of them, whatever their method is.
+- Under overload, calls with too little time left are *late*: all others go first. So a late call may never get a turn,
+  and ``drop_abandoned_in`` checks the oldest ones, whatever their method is.
 
 Invariant: a call is in ``calls`` exactly while it is in its ``Place``. Only ``hold`` and ``release`` change that.
 """
@@ -37,7 +37,7 @@ class Place(Protocol):
     def remove(self, call: Call) -> None: ...
 
     def abandoned(self, is_awaited: Callable[[Call], bool]) -> list[Call]:
-        """The oldest calls that go last, as far as nobody awaits them."""
+        """The late calls, from the oldest up to the first one that is still awaited."""
 
 
 class HeldCalls:
@@ -48,7 +48,7 @@ class HeldCalls:
         deadlines: ``CallQueue.deadlines``. A call that ends here leaves no entry in it.
 
     Attributes:
-        calls: The oldest comes first.
+        calls: In the order in which they were held.
     """
 
     __slots__ = ("_deadlines", "_limited", "_loop", "_places", "_process", "calls")

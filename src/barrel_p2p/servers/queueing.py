@@ -55,7 +55,10 @@ class Queueing:
         return not self.queue.may_begin(call)
 
     def next_call(self) -> Call | None:
-        """The queued call whose turn it is. A loop that is about to end pauses the methods that it won't finish."""
+        """The queued call whose turn it is.
+
+        A full server pauses all concurrent methods. A loop that is about to end pauses those that it won't finish.
+        """
         paused = self._methods_of_full_server() or self._loop._paused_methods()
         return self.queue.next_call(has_mail=bool(self._loop.process.mailbox), paused=paused)
 

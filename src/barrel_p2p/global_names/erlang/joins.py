@@ -11,7 +11,8 @@ has used a name. Each connected Erlang node, a key of ``core.erlang``, is in one
     SETTLED      It is joined, or it can't be: it runs no ``global``, shares no names, or is ``unsupported``.
 
 ``core.unjoined`` has the nodes that are DUE or ATTEMPTED, and ``_attempted`` has the latter. One task makes attempts
-until all are SETTLED. An attempt covers all nodes that are due at its beginning::
+until all are SETTLED. It is a task of ``coroutines.py``, which ``Core`` drives with events, and not one of asyncio.
+An attempt covers all nodes that are due at its beginning::
 
     1. ask     ``info``: does the node run ``global``, and which Erlang nodes does it know?
                If one of those isn't connected, dial it and begin again, because the lock must cover all.
@@ -180,7 +181,7 @@ class Joins:
             await Receive(partial(eq, node))
 
     async def _exchange_names(self) -> None:
-        """Steps 2 to 5."""
+        """Steps 2 to 6."""
         core = self._core
         lock = (wire.GLOBAL, [core.pid])  # A requester of its own, so that this node's changes of names wait for it.
         nodes = sorted({*self._attempted, *core.joined})
@@ -251,11 +252,11 @@ class Joins:
             core.insert(name, pid, method, core.pid)
         if not core.is_foreign(pid.node):  # Python members tell each other their names.
             return
-        if ours is not None and ours.pid.node == core.me:
+        if ours is not None and ours.pid.node == core.me:  # An Erlang process and one of ours have the name.
             winner = await self._settle_clash(erlang, row, ours)
             if winner != pid:
                 return
-        if pid.node in core.erlang and core.where(name) != pid:
+        if pid.node in core.erlang and core.where(name) != pid:  # Its node may have gone during the clash.
             core.insert(name, pid, method, core.pid)
 
     async def _settle_clash(self, erlang: Atom, row: Row, ours: Entry) -> Any:
@@ -290,4 +291,4 @@ class Joins:
         for key, entry in core.names.entries.items():
             if entry.pid.node == core.me and listed.get(key) != entry.pid:
                 last_call = core.call([node], (Atom("register"), entry.name, entry.pid, entry.method))
-        await last_call  # The node answers in order.
+        await last_call  # The node handles the requests in order, even if its answer comes too late.
