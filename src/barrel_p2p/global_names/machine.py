@@ -139,7 +139,7 @@ class GlobalNames:
             case events.SyncAsked(op):
                 self._sync(list(core.connected), lambda: core.emit(events.Done(op, True)))
             case events.JoinAsked(op):
-                self._joins.ask(op)
+                self._joins.names_used(op)
             case events.Abandoned(op):
                 self._joins.abandon(op)
                 self._registrar.abandon(op)
@@ -158,7 +158,7 @@ class GlobalNames:
     def _connected(self, node: Atom, ok: bool) -> None:
         core = self._core
         if not core.mesh:
-            self._joins.dialled(node)
+            self._joins.dial_ended(node)
         elif ok and node in core.connected:
             core.cast(node, (Atom("in_sync"), core.me, True))
         elif node not in core.connected and node in core.known:

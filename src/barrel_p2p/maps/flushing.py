@@ -106,8 +106,8 @@ class Flushing:
             silent = []
             refusing = None
             disk_failure = None
-            for member in self._syncing.members(self._name):
-                if refusing is not None and not self._syncing.is_near(member):
+            for member in self._syncing.sources.members(self._name):
+                if refusing is not None and not self._syncing.sources.is_near(member):
                     continue  # Members have the same options, so one more refusal isn't worth a dial.
                 self._obstacle = f"{member} doesn't answer"
                 with self._syncing.waiting_for(member):

@@ -54,7 +54,7 @@ class HandOver:
             failure = await self._deliver(name, replica, since, is_volatile)
         elif may_know_more:
             await self._pass_on(name, replica)
-        silent = await replica.finish_copies(self._syncing.is_near)
+        silent = await replica.finish_copies(self._syncing.sources.is_near)
         if silent is not None:
             return f"{silent} doesn't answer"
         return failure
@@ -69,7 +69,7 @@ class HandOver:
         possible = filter(self._holders.is_unknown, neighbours)
         may_have_arrived = False
         for peer in dict.fromkeys([*holders, *possible]):
-            is_hopeless = peer not in holders and not self._syncing.is_near(peer)
+            is_hopeless = peer not in holders and not self._syncing.sources.is_near(peer)
             if is_hopeless or not await replica.deliver(peer, since):
                 continue
             if peer in self._holders.of(name):

@@ -191,7 +191,7 @@ class MapsService(NodeService):
                 opened._inherit(undelivered)
         finally:
             del self._opening[name]
-            if name not in self.opened or (self.syncing.has_joined and not self.syncing.sources(name)):
+            if name not in self.opened or (self.syncing.has_joined and not self.syncing.sources.of(name)):
                 self._stop_awaiting(name)
 
     def _new_state(self, name: Atom, options: MapOptions, pruning: Pruning | None) -> MapState:

@@ -1,16 +1,16 @@
 """How the copy of a map catches up with the cluster.
 
 Each node that has a map open, a *holder*, has a copy. No copy is the master, so a new copy has *caught up* only when it
-has merged each of the others. The nodes that it must merge are its *sources*: the holders that the cluster knows, and
-the members that may be holders (see ``holders.py``). A node is *gone* once it has stopped, its lease has ended, or
-its port is closed. Then it is no source, because nobody waits for it.
+has merged each of the others. ``sources.py`` names the nodes that it must merge, its *sources*. A node that has stopped
+or failed is *gone*, and is no source.
 
 Asking each source would connect all holders with each other. So the answer to a pull also names the copies that its
 sender has merged, and those count as merged too. A node first asks the peers that are *near*: connected, and not
 silent. It dials a source only if they don't cover it. Usually the first answer covers all.
 
-A large copy arrives in parts. If it breaks off, its entries so far stay, but its sender doesn't count as merged. Such a
-*broken copy* is the one case in which a node may wait for a source that is gone: see ``_step_after_broken_copy``.
+A large copy arrives in parts. If it breaks off, the entries so far stay, but its sender doesn't count as merged. A node
+that is cut off takes all others for gone, and would then finish with half a copy. So after such a *broken copy*, a node
+that hears nobody goes on waiting for the sender, unless it knows that the sender has exited.
 
 ``catch_up`` is a loop. Sources come and go meanwhile, so each turn derives its step anew::
 
@@ -20,7 +20,7 @@ A large copy arrives in parts. If it breaks off, its entries so far stay, but it
     AWAIT_LEASES  No source is missing. But a holder may only seem gone, because its lease is still under way.
     DONE          No source is missing, and the leases are known.
 
-Invariant: after a failed pull, no further node counts as merged. So a source is missing until it is merged or gone.
+Invariant: a source is missing until it is merged or gone. Only a pull that succeeds makes nodes count as merged.
 Invariant: the merged nodes only grow, and only the failed ones are forgotten between rounds.
 Invariant: a copy that is ``DONE`` warns if it knows of entries that have gone with their holders.
 """
@@ -29,7 +29,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterable
 from contextlib import AbstractContextManager
 from enum import Enum, auto
 from typing import Final
@@ -40,6 +39,7 @@ from msgspec import Struct, field
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.maps.holders import HOLDERS, Holders, Name
+from barrel_p2p.maps.sources import Sources
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.pulling import pull
 from barrel_p2p.membership.service import Membership
@@ -76,7 +76,7 @@ class _Progress(Struct):
 
 
 class Syncing:
-    """Finds the sources of one node's maps, and lets its copies catch up with them.
+    """Lets the copies of one node catch up with their sources.
 
     Attributes:
         news: Wakes the waits. Its owner sets it when records of peers, neighbours or maps have changed.
@@ -99,6 +99,7 @@ class Syncing:
         self._table = membership.table
         self._joining = joining
         self._holders = holders
+        self.sources: Final = Sources(kernel.name, overlay, membership.table, holders)
         self.news = asyncio.Event()
         self.caught_up_with_peers: WeakSet[ReplicaDriver] = WeakSet()
 
@@ -126,7 +127,7 @@ class Syncing:
 
     def _next_step(self, progress: _Progress) -> tuple[_Step, list[Atom]]:
         """The step, and the missing sources that it is about."""
-        missing = [node for node in self.sources(progress.name) if node not in progress.merged]
+        missing = [node for node in self.sources.of(progress.name) if node not in progress.merged]
         half_copied = progress.replica.machine.incomplete_from
         if half_copied is not None and not missing:
             return self._step_after_broken_copy(progress, half_copied)
@@ -166,7 +167,7 @@ class Syncing:
         """
         holders = self._holders.of(progress.name)
         candidates = dict.fromkeys([*untried, *holders])
-        near = [node for node in candidates if self.is_near(node) and node not in progress.failed]
+        near = [node for node in candidates if self.sources.is_near(node) and node not in progress.failed]
         # A random choice spreads the work of many new copies. A known holder is the likeliest to cover the others.
         last_resort = self._kernel.rng.choice([node for node in untried if node in holders] or untried)
         for peer in dict.fromkeys([*near, last_resort]):
@@ -178,7 +179,7 @@ class Syncing:
             progress.merged.update(covered)
             progress.replica.tell(CopiesMerged(covered))
             has_advanced = not progress.merged.isdisjoint(untried)
-            is_plan_outdated = last_resort not in self.sources(progress.name)  # It has gone meanwhile.
+            is_plan_outdated = last_resort not in self.sources.of(progress.name)  # It has gone meanwhile.
             if has_advanced or is_plan_outdated:
                 return
 
@@ -193,7 +194,7 @@ class Syncing:
 
     async def _copy_from(self, replica: ReplicaDriver, peer: Atom) -> Outcome:
         """Pull, and let a connection close again that only this pull has needed."""
-        was_near = self.is_near(peer)
+        was_near = self.sources.is_near(peer)
         outcome = await pull(self._membership, replica, peer)
         if not was_near and peer not in replica.machine.partners:
             self._overlay.idle.release(peer)
@@ -211,21 +212,21 @@ class Syncing:
         """Wait until a source comes or goes, or becomes near or far."""
 
         def ways() -> list[tuple[Atom, bool]]:
-            return [(node, self.is_near(node)) for node in self.sources(name)]
+            return [(node, self.sources.is_near(node)) for node in self.sources.of(name)]
 
         before = ways()
         await wait_until(lambda: replica.is_closed or ways() != before, self.news, timeout)
 
     async def await_leases(self, name: Name) -> None:
         """A newcomer may get the holders of a map before their leases, and must not take them for dead."""
-        if self._holders.lost(name):
+        if self._holders.lost(name):  # Some listed holders have no lease here.
             await self._replication.compared(STOP_PATIENCE_S)
 
     def _finish(self, progress: _Progress) -> None:
         name, replica = progress.name, progress.replica
         half_copied = replica.machine.incomplete_from
         lost = [] if half_copied is None else [half_copied]
-        if not self._remaining_holders(name):
+        if not self.sources.remaining_holders(name):
             lost += self._holders.of(name) + self._holders.lost(name)
         if lost:
             log.warning("the map %s may lack entries, because the copy on %s is out of reach", name, lost[0])
@@ -233,7 +234,7 @@ class Syncing:
         if progress.merged:
             self.caught_up_with_peers.add(replica)
 
-    # --- sources ------------------------------------------------------------------------------------------------------
+    # --- this node ----------------------------------------------------------------------------------------------------
 
     @property
     def has_joined(self) -> bool:
@@ -243,61 +244,17 @@ class Syncing:
 
     def is_alone(self, name: Atom) -> bool:
         """Whether this node looks for nobody, is connected with nobody, and knows no other copy of a map."""
-        knows_others = self._kernel.channels or self.sources(name) or self._holders.of(name) or self._holders.lost(name)
-        return self.has_joined and not knows_others
-
-    def sources(self, name: Atom) -> list[Atom]:
-        """The other nodes that may have entries of a map, and that aren't gone."""
-        holders = self._remaining_holders(name)
-        # Clients deliver their writes to members. So they count only if no member has the map.
-        known = self._members_among(holders) or holders
-        possible = self._possible_holders(with_clients=not holders)
-        others = [node for node in possible if node != self._kernel.name and not self._is_gone(node)]
-        return list(dict.fromkeys([*known, *others]))
-
-    def _remaining_holders(self, name: Atom) -> list[Atom]:
-        """The holders that aren't gone. A dial to a wrong port must not make a living holder's copy count as empty."""
-        listed = self._holders.of(name)
-        return [node for node in listed if self._table[node].may_have_wrong_address or not self._is_gone(node)]
-
-    def _possible_holders(self, *, with_clients: bool) -> list[Atom]:
-        """The nodes that may have opened a map, although the cluster doesn't list them as its holders.
-
-        The news of that may still be under way from a neighbour, or from another member that is near. And the list of
-        some members' maps is unknown, such as that of an Erlang node.
-        """
-        neighbours = self._overlay.responsive
-        if not with_clients:
-            neighbours = self._members_among(neighbours)
-        members = dict.fromkeys([*self._table.members(), *self._members_among(self._overlay.linked)])
-        unsure = [node for node in members if self.is_near(node) or self._holders.is_unknown(node)]
-        return [*neighbours, *unsure]
-
-    def _members_among(self, nodes: Iterable[Atom]) -> list[Atom]:
-        return [node for node in nodes if not self._table[node].is_client]
-
-    def _is_gone(self, node: Atom) -> bool:
-        return self._table.is_gone(self._table[node])
-
-    def is_near(self, node: Atom) -> bool:
-        """Whether asking a node needs no dial and no wait."""
-        peer = self._table[node]
-        return peer.is_connected and peer.is_responsive
+        knows_copies = self.sources.of(name) or self._holders.of(name) or self._holders.lost(name)
+        return self.has_joined and not self._kernel.channels and not knows_copies
 
     # --- one member, for a flush or a command -------------------------------------------------------------------------
 
     async def learn_holders(self, name: Atom, replica: ReplicaDriver) -> None:
-        """Wait until ``members`` can be trusted, or the replica is closed."""
+        """Wait until ``sources.members`` can be trusted, or the replica is closed."""
         await wait_until(lambda: self.has_joined or replica.is_closed, self.news)
         await self._replication.filled(HOLDERS)
         if not self._holders.of(name):
             await self.await_leases(name)
-
-    def members(self, name: Atom) -> list[Atom]:
-        """The other members that may have a map, the best one to ask first."""
-        holders = self._holders.of(name)
-        members = self._members_among(self.sources(name))
-        return sorted(members, key=lambda node: (node not in holders, not self.is_near(node)))
 
     def waiting_for(self, member: Atom) -> AbstractContextManager[None]:
         """Within this block, a silent path shows in the member's record. Nobody then waits for it twice."""
@@ -305,7 +262,7 @@ class Syncing:
 
     async def find_member(self, name: Atom, replica: ReplicaDriver) -> Atom | None:
         """Return a member that has the map and answers. Its entries are merged by then."""
-        for member in self.members(name):
+        for member in self.sources.members(name):
             if await pull(self._membership, replica, member) not in ("failed", "absent"):
                 return member
         return None

@@ -1,15 +1,15 @@
 """Knows whether a node is ready for a reply. ``waiting.py`` holds its calls until then, and serves other nodes.
 
 A node is *slow* from the reply that fills its connection until the connection's *gate* opens. Its calls are *deferred*
-meanwhile. ``SlowCallers`` orders them in queues, its *lanes*. A node has one lane for each method with a
-``max_concurrency``, and one for all other methods.
+meanwhile. ``SlowCallers`` decides whose turn it is, and keeps the calls in queues, its *lanes*. A node has one lane for
+each method with a ``max_concurrency``, and one for all other methods.
 
 Deferred calls have three consequences for the server:
 
 - A later message of their senders must not overtake them: ``put_back_if_overtaking``.
 - The server isn't idle, although its mailbox is empty, so its timeout must not begin: ``wait_for_mail``.
-- A pool's call ends only when its node has taken the reply. So its beginning and its reply are reported, for
-  ``ReplyTimes``: ``begin``, ``end_handler`` and ``end_with``.
+- A pool lets a call go last if its reply would arrive after its deadline. So it must measure how long the replies to a
+  slow node take. ``begin``, ``end_handler`` and ``end_with`` report each call's beginning and reply to ``ReplyTimes``.
 
 Invariant: ``_slow`` exists whenever a node is slow or a call is deferred. Without it, no method here has work to do.
 """
@@ -52,7 +52,7 @@ class Deferring:
     def is_active(self) -> bool:
         return self._slow is not None
 
-    def wait_for(self, node: Atom, gate: Gate, *, is_pool: bool, then: Callable[[], None]) -> None:
+    def mark_slow(self, node: Atom, gate: Gate, *, is_pool: bool, then: Callable[[], None]) -> None:
         """Take a node for slow until its gate opens, and ``then`` call back."""
         if self._slow is None:
             self._slow = SlowCallers(self._queueing.limits, self._queueing.queue.deadlines, is_pool=is_pool)
@@ -137,7 +137,7 @@ class Deferring:
             self._report_reply = partial(times.replied, run)
 
     def end_handler(self) -> None:
-        """The loop has handled its message. If that was a call, it has replied, unless ``end_with`` has taken it."""
+        """The loop has handled its message. Report the reply, if that was a call, and forget what is over."""
         if self._slow is None:
             return
         if self._report_reply is not None:

@@ -74,7 +74,7 @@ class Joins:
         self._attempted: dict[Atom, None] = {}  # until the node is settled or due, or the next attempt begins
         self.unsupported: dict[Atom, str] = {}  # until the node is down
 
-    def ask(self, op: Any) -> None:
+    def names_used(self, op: Any) -> None:
         """The program uses a name. Its operation ``op``, if any, gets ``Done`` when all nodes are settled."""
         if not self._has_used_names:
             self._has_used_names = True
@@ -97,13 +97,13 @@ class Joins:
         self.unsupported.pop(node, None)
         self._settle(node)
 
-    def dialled(self, node: Atom) -> None:
+    def dial_ended(self, node: Atom) -> None:
         """A ``Connect`` has ended, with or without a connection."""
         if self._task is not None:
             self._core.deliver(self._task, node)
 
     def heard(self, node: Atom, message: Any) -> None:
-        """Take a cast or a plain message of an Erlang node. Those of sessions are ignored."""
+        """Take a cast or a plain message of a connected Erlang node. Those of sessions are ignored."""
         core = self._core
         match message:
             case ("remove_connection", _):
@@ -163,7 +163,7 @@ class Joins:
             state = server_state(replies.get(node))
             if node not in replies:  # It has no name server.
                 self._settle(node)
-            elif replies[node] is TIMEOUT:  # It stays due.
+            elif replies[node] is TIMEOUT:  # It is DUE again.
                 del self._attempted[node]
             elif state is None:
                 self._give_up(node, "the state of global_name_server")
@@ -203,7 +203,8 @@ class Joins:
     def _greet(self, node: Atom) -> None:
         """Send what would end a session in which no name has changed."""
         core = self._core
-        core.connected[node] = False  # The value says that it is no Python node.
+        is_python = False
+        core.connected[node] = is_python
         core.learn(node, wire.VERSION)
         core.cast(node, (Atom("new_nodes"), core.me, [], [], [(core.me, PYTHON_VERSION)], []))
         core.cast(node, (Atom("in_sync"), core.me, True))
@@ -280,7 +281,8 @@ class Joins:
             core.emit(Resolve(number, theirs.node, method, ours.name, ours.pid, theirs))
         else:
             core.emit(Resolve(number, core.me, ours.method, ours.name, theirs, ours.pid))
-        verdicts = await Answers(missing={number: core.me})  # This node reports the verdict, wherever it was made.
+        # The verdict arrives as this node's answer to that number, wherever the function has run.
+        verdicts = await Answers(missing={number: core.me})
         return verdicts.get(core.me, theirs)
 
     async def _give_names(self, node: Atom, rows: list[Row]) -> None:
