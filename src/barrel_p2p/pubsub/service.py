@@ -131,7 +131,8 @@ class PubSubService(PeerDriver, NodeService):
         if (size := len(topic) + len(body)) > MIN_MESSAGE - ENVELOPE:
             self._limit.check(size)
             self._kernel.check_size(size)
-        self.check_running()
+        if self._stopped:
+            raise self._stopped_error()
         full = False
         if self._standing == "new" and self._backlog.keeps_broadcasts:
             self._backlog.keep_broadcast(partial(self._send_to_peers, topic, body), size, self._count_unjoined)
@@ -146,7 +147,10 @@ class PubSubService(PeerDriver, NodeService):
 
     def check_running(self) -> None:
         if self._stopped:
-            raise NotConnected(f"{self._kernel.name} has stopped, so nobody would get what it publishes")
+            raise self._stopped_error()
+
+    def _stopped_error(self) -> NotConnected:
+        return NotConnected(f"{self._kernel.name} has stopped, so nobody would get what it publishes")
 
     def _send_to_peers(self, topic: bytes, body: bytes) -> bool:
         """Return whether the message has filled a chunk."""

@@ -185,9 +185,12 @@ class Topics:
 
 def topic_key(topic: str | bytes) -> bytes:
     """The bytes of a program's topic. A ``str`` and its UTF-8 bytes are one topic."""
-    if not isinstance(topic, (str, bytes)):
+    if isinstance(topic, str):
+        key = topic.encode()
+    elif isinstance(topic, bytes):
+        key = topic
+    else:
         raise TypeError(f"a topic is a str or bytes, not {shown(topic, 200)}")
-    key = topic.encode() if isinstance(topic, str) else topic
     if len(key) > MAX_TOPIC:
         raise ValueError(f"a topic takes at most {MAX_TOPIC} bytes, and this one takes {len(key)}: {shown(topic, 60)}")
     return key
