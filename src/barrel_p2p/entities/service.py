@@ -107,7 +107,7 @@ class EntitiesService(PeerListener, NodeService):
         context.listen(self)
         context.runtime.name_resolvers["entities"] = self._router
         observe, hosts = context.telemetry.observe, self.hosts.values()
-        observe(ENTITIES_RUNNING, lambda: [((host.kind,), len(host.machine.running())) for host in hosts])
+        observe(ENTITIES_RUNNING, lambda: [((host.kind,), host.machine.count_running()) for host in hosts])
         observe(ENTITIES_WANTED, lambda: [((host.kind,), host.machine.count_wanted()) for host in hosts])
         observe(CALLS, lambda: [series for host in hosts for series in host.health.ok_calls()])
         observe(STUCK, lambda: [((host.kind,), host.health.count_stuck()) for host in hosts])

@@ -12,7 +12,7 @@ import asyncio
 import logging
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, Protocol
 
 from msgspec import Struct
@@ -30,7 +30,9 @@ MAX_SERIES: Final = 1_024
 OTHER: Final = "other"
 
 Values = tuple[str, ...]
-Source = Callable[[], Iterable[tuple[Values, float]]]
+#: A source that looks at each process yields ``PAUSE`` between two pieces of that work. Other tasks may run there.
+Source = Callable[[], Iterable[tuple[Values, float] | None]]
+PAUSE: Final = None
 Listener = Callable[[Instrument, float, Values], None]
 
 
@@ -123,13 +125,14 @@ class Telemetry:
 
     def metrics(self) -> dict[str, Metric]:
         """The current values of all instruments, by name."""
-        return {instrument.name: Metric(instrument, self._series(instrument)) for instrument in CATALOGUE}
+        return {metric.instrument.name: metric for metric in self._read() if metric is not PAUSE}
 
     async def metrics_in_steps(self, pace: Pace) -> dict[str, Metric]:
-        """As ``metrics``, but other tasks run meanwhile. Some instruments look at each process."""
+        """As ``metrics``, but other tasks run meanwhile."""
         metrics = {}
-        for instrument in CATALOGUE:
-            metrics[instrument.name] = Metric(instrument, self._series(instrument))
+        for metric in self._read():
+            if metric is not PAUSE:
+                metrics[metric.instrument.name] = metric
             await pace.give_way()
         return metrics
 
@@ -143,7 +146,12 @@ class Telemetry:
 
         return end
 
-    def _series(self, instrument: Instrument) -> dict[Values, float | Distribution]:
+    def _read(self) -> Iterator[Metric | None]:
+        for instrument in CATALOGUE:
+            yield from self._read_one(instrument)
+
+    def _read_one(self, instrument: Instrument) -> Iterator[Metric | None]:
+        """Yield the pauses of the instrument's source, and then its metric."""
         found: dict[Values, float | Distribution] = {
             values: buckets.distribution() for values, buckets in self._distributions.get(instrument, {}).copy().items()
         }
@@ -151,7 +159,11 @@ class Telemetry:
         source = self._sources.get(instrument)
         if source is not None:
             try:
-                for values, number in source():
+                for reading in source():
+                    if reading is PAUSE:
+                        yield PAUSE
+                        continue
+                    values, number = reading
                     if values not in found and len(found) >= MAX_SERIES:
                         values = without_names(instrument, values)
                     before = found.get(values, 0)
@@ -161,7 +173,7 @@ class Telemetry:
                 self._complain(source, "%s can't be read", instrument.name)
         if not found and not instrument.attributes and instrument.kind == "counter":
             found[()] = 0
-        return found
+        yield Metric(instrument, found)
 
     def _complain(self, culprit: object, text: str, name: str) -> None:
         if culprit not in self._failed:

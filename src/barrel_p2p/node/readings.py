@@ -6,7 +6,7 @@ A monitoring system adds up the increases of all series, so a count never moves 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Final
 
@@ -16,11 +16,13 @@ from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.metrics import instruments as i
-from barrel_p2p.metrics.telemetry import MAX_SERIES, OTHER, Values
+from barrel_p2p.metrics.telemetry import MAX_SERIES, OTHER, PAUSE, Values
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.registry.search import PROCESS as SEARCH
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.bounded import put_newest
+from barrel_p2p.support.pace import PROCESSES_PER_PIECE
+from barrel_p2p.support.slices import batched
 from barrel_p2p.term.node_name import has_ephemeral_name
 
 #: Lost peers that keep their series. This bounds the number of time series.
@@ -64,8 +66,12 @@ class Readings(PeerListener, NodeService):
             faults = [count for (_, reason), count in refused() if reason not in _ROUTINE_REFUSALS]
             return int(sum(faults) + sum(count for _, count in dropped()))
 
-        def mailboxes() -> list[int]:
-            return [process.queued for process in list(processes.values())]
+        def mailboxes(combine: Callable[[list[int]], int]) -> Iterator[_Number | None]:
+            pieces = [0]
+            for batch in batched(list(processes.values()), PROCESSES_PER_PIECE):
+                pieces.append(combine([process.queued for process in batch]))
+                yield PAUSE
+            yield (), combine(pieces)
 
         observe = kernel.telemetry.observe
         observe(i.STRANGERS, lambda: _one(carrier.strangers()))
@@ -88,8 +94,8 @@ class Readings(PeerListener, NodeService):
         observe(i.ENTRIES, lambda: [((name,), size) for name, size in replication.sizes.items()])
         observe(i.PROCESSES, lambda: _one(len(processes)))
         observe(i.RESTARTS, lambda: [((name,), count) for name, count in kernel.runtime.restarts.copy().items()])
-        observe(i.MAILBOXES, lambda: _one(sum(mailboxes())))
-        observe(i.LONGEST_MAILBOX, lambda: _one(max(mailboxes(), default=0)))
+        observe(i.MAILBOXES, partial(mailboxes, sum))
+        observe(i.LONGEST_MAILBOX, partial(mailboxes, max))
 
     def peer_up(self, channel: Channel) -> None:
         """Choose the label of the channel's counts, which stays until it closes."""

@@ -12,8 +12,9 @@ import pytest
 
 from barrel_p2p import ConfigError, HandshakeError, Node, NotConnected, call, receive, self_pid, send, spawn
 from barrel_p2p.metrics import instrument, otel, prometheus_text
-from barrel_p2p.metrics.instruments import BATCH_SIZE
+from barrel_p2p.metrics.instruments import BATCH_SIZE, LONGEST_MAILBOX, MAILBOXES
 from barrel_p2p.metrics.telemetry import Distribution
+from barrel_p2p.support.pace import PROCESSES_PER_PIECE, Pace
 from harness.cluster import Cluster, new_cluster
 from harness.process.processes import Echo
 from harness.waiting import until
@@ -107,6 +108,27 @@ async def test_the_overlay_counts_neighbours_and_broadcasts(cluster: Cluster, al
     assert series(alice, "hyparview.peer_down") == {(bob.name, "graceful"): 1}
     await bob.join(alice.name)
     assert series(bob, "hyparview.joined") == {(): 2}
+
+
+async def test_the_mailboxes_of_many_processes_are_counted_in_pieces(cluster: Cluster) -> None:
+    class CountingPace(Pace):
+        pauses = 0
+
+        async def give_way(self) -> None:
+            self.pauses += 1
+            await asyncio.sleep(0)
+
+    node = await cluster.node("alice")
+    few, many = CountingPace(), CountingPace()
+    await node.telemetry.metrics_in_steps(few)
+    pids = [spawn(asyncio.sleep, 60) for _ in range(4 * PROCESSES_PER_PIECE)]
+    for pid in [*pids, *[pids[PROCESSES_PER_PIECE]] * 6]:
+        send(pid, "wait")
+    metrics = await node.telemetry.metrics_in_steps(many)
+    assert many.pauses == few.pauses + 2 * 4
+    for read in (metrics, node.statistics().metrics):
+        assert read[MAILBOXES.name].value == len(pids) + 6
+        assert read[LONGEST_MAILBOX.name].value == 7
 
 
 async def test_mailboxes_and_a_busy_channel_show(cluster: Cluster) -> None:

@@ -12,6 +12,7 @@ import pytest
 from barrel_p2p import BarrelError, CallTimeout, GenServer, call, entity
 from barrel_p2p.testing.scenario import Clocks, Network
 from barrel_p2p.testing.world import Host, World
+from harness.pools import series
 from harness.samples import seeds
 
 pytestmark = pytest.mark.slow
@@ -73,6 +74,7 @@ class Conversations:
             if len(self.live()) < 4:
                 await self.start_all()
             await getattr(self, fault)(self.rng.choice(self.live()))
+            self.check_gauges()
             if self.rng.random() < 0.7:
                 if self.rng.random() < 0.3 and self.quorum is None:
                     self.hosts = [*self.hosts[:5], self.world.host("n5")]
@@ -89,6 +91,11 @@ class Conversations:
         for key, lines in self.lines.items():
             self.check_lines(lines, await self.hosts[0].run(call, entity(KIND, key), "read", PATIENCE))
         return self.problems
+
+    def check_gauges(self):
+        for host in self.live():
+            if series(host, "entities.running") != {(KIND,): len(host.node.entities.running(KIND))}:
+                self.problems.append(f"the metric of {host.name} miscounts its entities")
 
     async def start(self, host):
         def app(node):

@@ -142,6 +142,7 @@ class Host(TableMachine[events.Event, events.Action]):
         self._is_resting = False  # A slice is used up, and the timer ``GO_ON`` runs.
         self._to_end: list[Hashable] = []  # These keys move, but their processes were not asked to end yet.
         self._end_slice = END_SLICE  # The number of processes to ask per turn.
+        self._running = 0  # The number of processes that have a pid.
         self._ending = 0  # The number of processes that were killed or asked to end.
         self._callers = {node: True}  # These nodes have asked, in this order.
         self._gone: dict[Pid, dict[Atom, None]] = {}  # These nodes may still send to an ended process.
@@ -167,6 +168,9 @@ class Host(TableMachine[events.Event, events.Action]):
         """The nodes that know the pid of a key."""
         process = self._processes.get(key.id)
         return [] if process is None else list(process.readers)
+
+    def count_running(self) -> int:
+        return self._running
 
     def count_wanted(self) -> int:
         """How many keys wait for a process."""
@@ -366,6 +370,7 @@ class Host(TableMachine[events.Event, events.Action]):
     def _on_running(self, event: events.Running) -> None:
         process = self._processes[event.key.id]
         process.pid = event.pid
+        self._running += 1
         self._starts.ended(event.key, self._actions.now, is_running=True)
         process.needs_successor |= self.views.is_moving(event.key)
         if process.needs_successor or process.is_ending:
@@ -407,6 +412,8 @@ class Host(TableMachine[events.Event, events.Action]):
             del self._fetching[key.id]
         else:
             del self.views.started[key.part][key.id]
+        if process.pid is not None:
+            self._running -= 1
         if process.is_ending:
             self._ending -= 1
         self._starts.ended(key, self._actions.now)
