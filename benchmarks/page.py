@@ -157,9 +157,9 @@ def text(results: Path = RESULTS) -> str:
     }
     parts = [
         "# Results",
-        "barrel_p2p is faster than OTP over TLS at messages and calls between hosts, and faster than gRPC and NATS at "
-        "calls to a pool. Unencrypted OTP is faster at large messages, map writes and registrations. Unencrypted "
-        "pyzmq needs less CPU time for arrays, and msgspec needs less for records.",
+        "Between hosts, barrel_p2p is faster than OTP over TLS at calls and at messages of most sizes. It is faster "
+        "than gRPC and NATS at calls to a pool. Unencrypted OTP is faster at large messages, map writes and "
+        "registrations. Unencrypted pyzmq needs less CPU time for arrays, and msgspec needs less for records.",
         "`python -m benchmarks page` writes this page from the JSON files beside it. "
         "A figure with a range is a median, with its minimum and maximum. "
         "All programs share one machine. See the [method](../README.md) and the [conditions](#conditions).",
