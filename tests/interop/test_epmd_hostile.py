@@ -17,6 +17,7 @@ from harness.costs import LoopClock
 from harness.distribution.tcp_peer import tcp_node
 from harness.erlang.nodes import COOKIE, Epmd
 from harness.net.ports import reserve_port
+from harness.tcp_server import serving
 
 
 @asynccontextmanager
@@ -136,16 +137,14 @@ class FalseEpmd:
                 await reader.read()
         except (asyncio.IncompleteReadError, ConnectionError):
             pass
-        finally:
-            writer.close()
 
     async def __aenter__(self) -> FalseEpmd:
-        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
-        self.port = self._server.sockets[0].getsockname()[1]
+        self._server = serving(self._serve)
+        _, self.port = await self._server.__aenter__()
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        self._server.close()
+        await self._server.__aexit__(*error)
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ from barrel_p2p import AuthError, HandshakeError, Node, NotConnected
 from harness.net.authority import Authority
 from harness.net.discovery import resolving
 from harness.net.ports import reserve_port
+from harness.tcp_server import serving
 
 FIRST, SECOND = "127.0.0.2", "127.0.0.3"
 SEED = "seed@seed.test"
@@ -106,8 +107,8 @@ async def test_the_epmd_of_each_address_is_asked(cluster, epmd, first_knows_the_
     ):
         first_port = web.listen_address[1] if first_knows_the_name else None
         async with (
-            await asyncio.start_server(functools.partial(tell_port, first_port), FIRST, epmd.port),
-            await asyncio.start_server(functools.partial(tell_port, seed.listen_address[1]), SECOND, epmd.port),
+            serving(functools.partial(tell_port, first_port), FIRST, epmd.port),
+            serving(functools.partial(tell_port, seed.listen_address[1]), SECOND, epmd.port),
         ):
             await web.connect(SEED)
         assert web.nodes() == [SEED]
@@ -131,7 +132,7 @@ async def test_a_silent_second_epmd_does_not_hold_back_the_answer_of_the_first(c
     options = {"proto_dist": "inet_tcp", "epmd_port": epmd.port, "setup_timeout_ms": NEVER_MS}
     async with (
         node(cluster, "web@web.test", FIRST, 0, **options) as web,
-        await asyncio.start_server(functools.partial(tell_port, None), FIRST, epmd.port),
+        serving(functools.partial(tell_port, None), FIRST, epmd.port),
     ):
         with socket.create_server((SECOND, epmd.port)), pytest.raises(NotConnected, match="does not know seed"):
             await asyncio.wait_for(web.connect(SEED), 30)

@@ -18,6 +18,7 @@ from barrel_p2p.distribution.flags import DEFAULT, Flags
 from barrel_p2p.net.byte_machine import Failed
 from barrel_p2p.term.codec import Codec
 from harness.erlang.nodes import COOKIE, Epmd
+from harness.tcp_server import serving
 
 NAME = Atom("stranger@127.0.0.1")
 
@@ -114,33 +115,18 @@ class Listener:
 
     def __init__(self, script: Callable[[Peer], Awaitable[None]]) -> None:
         self._script = script
-        self._tasks: set[asyncio.Task[None]] = set()
-
-    @property
-    def address(self) -> tuple[str, int]:
-        address: tuple[str, int] = self._server.sockets[0].getsockname()
-        return address
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        self._tasks.add(task)
         peer = Peer(reader, writer)
-        try:
-            with contextlib.suppress(asyncio.IncompleteReadError, ConnectionError):
-                await self._script(peer)
-                while await peer.read():
-                    pass
-        finally:
-            peer.close()
-            self._tasks.discard(task)
+        with contextlib.suppress(asyncio.IncompleteReadError, ConnectionError):
+            await self._script(peer)
+            while await peer.read():
+                pass
 
     async def __aenter__(self) -> Self:
-        self._server = await asyncio.start_server(self._serve, "127.0.0.1", 0)
+        self._server = serving(self._serve)
+        self.address = await self._server.__aenter__()
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        self._server.close()
-        for task in list(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+    async def __aexit__(self, *error: object) -> None:
+        await self._server.__aexit__(*error)

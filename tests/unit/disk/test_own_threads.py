@@ -10,6 +10,7 @@ from barrel_p2p.disk.formats import Format
 from barrel_p2p.net.discovery.dns import HostResolver
 from barrel_p2p.storage.postgres.resolving import ResolvingLoop
 from barrel_p2p.support.executors import in_thread
+from harness.tcp_server import serving
 from harness.waiting import until
 
 
@@ -26,8 +27,7 @@ def full_thread_pool():
 
 
 async def test_files_and_host_names_need_no_thread_of_asyncio():
-    async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0) as server:
-        _, port = server.sockets[0].getsockname()
+    async with serving(lambda reader, _: reader.read()) as (_, port):
         with full_thread_pool():
             assert await in_thread(abs, -1) == 1
             transport, _ = await ResolvingLoop(HostResolver()).create_connection(asyncio.Protocol, "localhost", port)
