@@ -1,4 +1,4 @@
-"""A batch of writes and promises takes a shortcut, also beside reads. It must end as it would by the rules."""
+"""A batch of only writes and promises takes a shortcut. It must end as it would by the rules."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from barrel_p2p.storage.embedded import versions
 from barrel_p2p.storage.embedded.orders import Doubt, Order
-from barrel_p2p.storage.embedded.wire import Check, Copy, Get, Promise, Row, Write
+from barrel_p2p.storage.embedded.wire import Check, Promise, Row, Write
 from harness.storage.table import Table
 
 pytestmark = pytest.mark.slow
@@ -21,7 +21,6 @@ SMALL = st.integers(1, 3)
 VERSIONS = st.builds(versions.version, SMALL, SMALL, st.sampled_from([11, 12, 1 << 63]))
 WRITES = st.builds(Write, KEYS, VERSIONS, st.just(b"") | VERSIONS, st.sampled_from([b"", b"tea", b"milk"]))
 PROMISES = st.builds(Promise, KEYS, st.integers(0, 3), st.just(versions.NO_VERSION))
-READS = st.builds(Get, KEYS) | st.builds(Check, KEYS, SMALL)
 DAMAGE = st.builds(lambda key, version: Doubt([Row(key, 0, version, is_damaged=True)]), KEYS, VERSIONS)
 
 
@@ -34,6 +33,6 @@ def outcome(past: list[Order], writes: list[Order], *others: Order) -> list[Any]
         return [replies, database.batch.discarded, database.batch.rows.has_written, tables]
 
 
-@given(st.lists(WRITES | PROMISES | DAMAGE, max_size=4), st.lists(WRITES | PROMISES | READS, max_size=5))
+@given(st.lists(WRITES | PROMISES | DAMAGE, max_size=4), st.lists(WRITES | PROMISES, max_size=3))
 def test_writes_alone_end_as_they_do_beside_another_order(past: list[Order], writes: list[Order]) -> None:
-    assert outcome(past, writes) == outcome(past, writes, Copy([b"\x07eve"]))
+    assert outcome(past, writes) == outcome(past, writes, Check(b"\x07eve", 1))

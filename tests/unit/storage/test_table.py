@@ -146,17 +146,6 @@ def test_a_batch_takes_one_script_or_two_if_it_writes_after_reading(database):
         assert len(database.scripts) == scripts
 
 
-def test_reads_of_other_keys_make_no_write_read_its_row(database):
-    bob, eve = b"\x07bob", b"\x07eve"
-    database.perform([write(1, 1, b"tea"), write(1, 1, b"jam", bob)])
-    replies = database.perform([write(1, 2, b"milk"), Get(bob), Promise(eve, 1, NO_VERSION), Check(bob, 0)])
-    assert [reply.grants for reply in replies] == [True, True, True, False]
-    assert replies[1].rows[0].data == b"jam"
-    assert len(database.scripts) == 2
-    assert list(database.batch.rows.heads) == [bob]
-    assert stored(database).data == b"milk"
-
-
 def test_a_large_batch_runs_in_slices_and_commits_once(database):
     orders = [write(1, 1, b"tea", b"\x07%d" % number) for number in range(3 * SLICE)]
     database.perform([Promise(order.key, 1, NO_VERSION) for order in orders])

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
-from operator import attrgetter
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -22,7 +21,6 @@ from barrel_p2p.storage.embedded.roster import events, plan
 from barrel_p2p.storage.embedded.roster.machine import RosterMachine
 from barrel_p2p.storage.embedded.roster.messages import Hello
 from barrel_p2p.storage.embedded.roster.peers import SILENT_S
-from barrel_p2p.storage.embedded.roster.roster import Roster
 from barrel_p2p.storage.embedded.rounds import BATCH_BYTES, Round, Rounds
 from barrel_p2p.storage.embedded.wire import Replies, Reply, Requests
 from barrel_p2p.support.machine import Driver
@@ -36,8 +34,6 @@ REPLICAS: Final = 5  # The replicas per partition, unless ``copies`` needs more.
 TICK_S: Final = 0.5  # The poll interval of requests that wait.
 SPARE_S: Final = 5.0  # A request times out after a lease plus this margin, in which the roster handles one fault.
 MAX_URGENT: Final = 64 << 10  # The largest message that takes the urgent lane, in bytes.
-
-_rows_of: Final = attrgetter("rows")
 
 
 def file_name(kind: str) -> str:
@@ -207,17 +203,24 @@ class RosterDriver(Driver):
         reply = partial(self._reply, peer, requests.voter_id, numbers)
         if roster is None or roster.step != requests.step or requests.voter_id != machine.record.voter_id:
             reply([wire.failed("it is at another step of the roster")] * len(orders))
-        elif _is_of_ended_sweep(orders, roster):
+        elif any(type(one) is wire.Collect and one.step != roster.step for one in orders):
             reply([wire.failed("the sweep has ended")] * len(orders))
         else:
             self.file.submit(orders, reply)
 
     def _reply(self, peer: str, voter_id: int, numbers: Sequence[int], replies: Sequence[Reply]) -> None:
-        items = list(zip(numbers, replies, strict=True))
-        has_rows = any(map(_rows_of, replies))
-        for some in _in_messages(items) if has_rows else [items]:
-            if some:
-                self.send(peer, Replies(voter_id, self.machine.record.has_saved, some))
+        items: list[tuple[int, Reply]] = []
+        size = 0
+        for number, reply in zip(numbers, replies, strict=True):
+            items.append((number, reply))
+            for row in reply.rows:
+                size += len(row.key) + len(row.data or b"")
+            if size >= BATCH_BYTES:
+                self.send(peer, Replies(voter_id, self.machine.record.has_saved, items))
+                items = []
+                size = 0
+        if items:
+            self.send(peer, Replies(voter_id, self.machine.record.has_saved, items))
 
     # --- asking replicas ----------------------------------------------------------------------------------------------
 
@@ -269,24 +272,3 @@ class RosterDriver(Driver):
         self._flush_soon()
         if silent:  # Otherwise an idle host would go on taking these replicas for silent after their return.
             self._timers.start("rounds", TICK_S, self._tick)
-
-
-def _is_of_ended_sweep(orders: Sequence[wire.Request], roster: Roster) -> bool:
-    if wire.Collect not in map(type, orders):  # the usual case, without a step of Python for each order
-        return False
-    return any(type(one) is wire.Collect and one.step != roster.step for one in orders)
-
-
-def _in_messages(items: list[tuple[int, Reply]]) -> Iterator[list[tuple[int, Reply]]]:
-    """Divide replies by the size of their rows."""
-    some = []
-    size = 0
-    for number, reply in items:
-        some.append((number, reply))
-        for row in reply.rows:
-            size += len(row.key) + len(row.data or b"")
-        if size >= BATCH_BYTES:
-            yield some
-            some = []
-            size = 0
-    yield some

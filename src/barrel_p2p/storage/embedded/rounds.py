@@ -18,7 +18,6 @@ from barrel_p2p.storage.embedded.wire import (
     DAMAGED_COPY,
     MAX_BATCH,
     Check,
-    Get,
     Promise,
     Reply,
     Request,
@@ -47,8 +46,6 @@ class Round(Struct, eq=False):
         result: ``failed``: the only replica can't do it. ``no_quorum``: no majority could answer for too long.
             ``replaced``: the roster has another id.
         is_repeated: A replica may have got the request twice.
-        size: The bytes that the request adds to a message.
-        cost: The bytes that it counts against a window.
     """
 
     request: Request
@@ -65,19 +62,6 @@ class Round(Struct, eq=False):
     failures: dict[int, str] = field(default_factory=dict)
     is_sent: bool = False
     is_repeated: bool = False
-    size: int = 0
-    cost: int = READ
-
-    def __post_init__(self) -> None:
-        request = self.request
-        if isinstance(request, Write):
-            self.size = len(request.key) + len(request.data)
-            self.cost = SMALL + len(request.data)
-        elif isinstance(request, Check):
-            self.size = len(request.key)
-            self.cost = SMALL
-        elif isinstance(request, (Get, Promise)):
-            self.size = len(request.key)
 
     def damaged_replicas(self) -> list[int]:
         return [voter_id for voter_id, text in self.failures.items() if text == DAMAGED_COPY.failure]
@@ -96,10 +80,13 @@ class _Window(Struct):
         items: list[tuple[int, Request]] = []
         size = 0
         for number, round in self.waiting.items():
-            self.in_flight[number] = round.cost
-            self.bytes += round.cost
-            size += round.size
-            items.append((number, round.request))
+            request = round.request
+            length = len(request.data) if isinstance(request, Write) else 0
+            cost = SMALL + length if isinstance(request, (Write, Check)) else READ
+            self.in_flight[number] = cost
+            self.bytes += cost
+            size += length + len(getattr(request, "key", b""))
+            items.append((number, request))
             if size >= BATCH_BYTES or self.bytes >= WINDOW or len(items) == MAX_BATCH:
                 break
         for number, _ in items:

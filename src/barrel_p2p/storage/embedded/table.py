@@ -47,7 +47,6 @@ MAX_READ: Final = 64 * MAX_STATE  # The most bytes of replies per transaction: o
 DIGEST_COST: Final = MAX_STATE // 16  # The bytes that the digest of a page counts against that limit.
 SLICE: Final = 512  # The rows per turn of the event loop. They take a few milliseconds.
 
-_OF_ONE_KEY: Final = (Get, Promise, Write, Check)
 _WITH_ROWS: Final = (Compare, Merge, Restore, Doubt, Collect)
 _PAGED: Final = (List, Copy, Digest, Due, Differ, FindEmpty, *_WITH_ROWS)
 
@@ -56,7 +55,6 @@ class Batch:
     """Performs orders that share a transaction.
 
     Usual writes and promises for new keys take one script, and so do reads. Orders that write after reading take two.
-    Reads of keys that no order changes go first, or the writes beside them would have to read their rows too.
 
     Attributes:
         discarded: The key and the version of each state that has lost against another history.
@@ -73,17 +71,6 @@ class Batch:
         """Return a reply for each order. The statements ``also`` share the transaction."""
         if also or not READS.issuperset(map(type, orders)):
             self.rows.begin(*also)
-        reads = _independent_reads(orders)
-        if not reads:
-            return await self._perform_in_order(orders)
-        answers = await self._perform_slice(list(reads.values()))
-        replies = await self._perform_in_order([order for place, order in enumerate(orders) if place not in reads])
-        for place, answer in zip(reads, answers, strict=True):
-            replies.insert(place, answer)
-        return replies
-
-    async def _perform_in_order(self, orders: Sequence[Order]) -> list[Reply]:
-        """Perform the rest of the transaction, and commit it."""
         replies: list[Reply] = []
         for some in _slices(orders):
             is_last = len(replies) + len(some) == len(orders)
@@ -105,7 +92,7 @@ class Batch:
                 continue
             reply = await self._perform(order)
             replies.append(reply)
-            if reply is DAMAGED_COPY and isinstance(order, _OF_ONE_KEY):
+            if reply is DAMAGED_COPY and isinstance(order, (Get, Promise, Write, Check)):
                 self.blocked.append(order.key)
             for row in reply.rows:
                 if type(order) is Digest:
@@ -292,20 +279,6 @@ class Batch:
                 self.discarded.append((loser.key, loser.version))
 
 
-def _independent_reads(orders: Sequence[Order]) -> dict[int, Order]:
-    """The reads whose keys no order changes, by their places. Empty unless one slice has both reads and changes."""
-    kinds = set(map(type, orders))
-    is_mixed = bool(kinds & READS) and bool(kinds - READS)
-    if not is_mixed or not kinds.issubset(_OF_ONE_KEY) or len(orders) > SLICE:
-        return {}
-    changed = {order.key for order in orders if isinstance(order, (Promise, Write))}
-    return {
-        place: order
-        for place, order in enumerate(orders)
-        if isinstance(order, (Get, Check)) and order.key not in changed
-    }
-
-
 def _wanted(orders: Sequence[Order]) -> dict[bytes, bytes | None]:
     """The keys that the orders name. The data of a key is wanted if its version is above the value."""
     wanted: dict[bytes, bytes | None] = {}
@@ -329,9 +302,7 @@ def _slices(orders: Sequence[Order]) -> Iterator[Sequence[Order]]:
     for end, order in enumerate(orders, 1):
         if isinstance(order, Write):
             size += len(order.data)
-            rows += 1
-        else:
-            rows += PAGE if isinstance(order, _PAGED) else 1
+        rows += PAGE if isinstance(order, _PAGED) else 1
         if rows >= SLICE or size >= MAX_STATE or end == len(orders):
             yield orders[start:end]
             start = end

@@ -10,7 +10,7 @@ messages carry no ancestry, so a state that has passed through them has forgotte
 
 from __future__ import annotations
 
-from struct import Struct, pack
+from struct import pack, unpack_from
 from typing import Final
 
 from barrel_p2p.storage.embedded.roster.roster import ID_BITS
@@ -19,8 +19,6 @@ SIZE: Final = 24
 NO_VERSION: Final = bytes(SIZE)
 MAX_ANCESTRY: Final = 8 * SIZE  # an ancestor that is cut off is reported as another history, which is the safe side
 _COUNTS: Final = 16  # bytes before the mark
-_MAX_EPOCH: Final = 1 << 61  # the rest is room for more epochs
-_read_number: Final = Struct(">Q").unpack_from
 
 
 def version(epoch: int, number: int, roster: int) -> bytes:
@@ -28,13 +26,12 @@ def version(epoch: int, number: int, roster: int) -> bytes:
 
 
 def epoch_of(version: bytes) -> int:
-    epoch: int = _read_number(version)[0]
-    return epoch if epoch < _MAX_EPOCH else _MAX_EPOCH
+    return min(int(unpack_from(">Q", version)[0]), 1 << 61)  # the rest is room for more epochs
 
 
 def lineage(version: bytes) -> int:
     """The roster under which a version was written, or 0."""
-    mark: int = _read_number(version, _COUNTS)[0]
+    mark: int = unpack_from(">Q", version, _COUNTS)[0]
     return 0 if mark >> ID_BITS else mark
 
 
