@@ -1,6 +1,7 @@
 """Empty is not the same as new: when hosts found a roster, and how members find a contact with an empty disk."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -22,6 +23,10 @@ KEYS = [f"customer-{number}" for number in range(6)]
 async def ask(host, line, timeout=5):
     calls = [host.run(call, entity(KIND, key), line, timeout) for key in KEYS]
     return await asyncio.gather(*calls, return_exceptions=True)
+
+
+def agree_on_owner(hosts, key):
+    return len({host.node.entities.owner(KIND, key) for host in hosts}) == 1
 
 
 async def seed_and_hosts(world, *, seed_app=None, **options):
@@ -47,7 +52,8 @@ def test_a_new_host_behind_an_empty_seed_finds_the_saved_states(end, away, seed_
         await seed.start()
         new = await world.start("new", app, contact_nodes=[seed.name])
         for key, answer in zip(KEYS, await ask(new, "during", timeout=30), strict=True):
-            if "StaleEpoch" in str(answer):  # While the two groups merge, each may start the key. One of them saves.
+            if "StaleEpoch" in str(answer):  # Until both groups agree on its owner, each may take the key.
+                await world.until(partial(agree_on_owner, [new, *old], key))
                 answer = await new.run(call, entity(KIND, key), "during")
             assert answer == ["before", "during"]
         assert not logged(world, "another roster")
