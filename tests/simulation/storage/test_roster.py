@@ -5,6 +5,8 @@ import asyncio
 import pytest
 
 from barrel_p2p import GenServer, StateUnavailable, call, entity
+from barrel_p2p.storage.contract import PARTS
+from barrel_p2p.storage.embedded.compare import Interrupted, pull
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.storage.embedded.wire import List
 from harness.internals import service_of
@@ -42,8 +44,12 @@ async def unavailable(host, line=None, keys=KEYS):
     return str(errors[0])
 
 
+def driver_of(host):
+    return service_of(host.node, EmbeddedStore).kinds[KIND].driver
+
+
 async def rows_on(host):
-    file = service_of(host.node, EmbeddedStore).kinds[KIND].driver.file
+    file = driver_of(host).file
     return [row for row in (await host.run(file.perform, List(b"", bytes(range(256))))).rows if row.size]
 
 
@@ -321,6 +327,23 @@ async def test_of_many_hosts_five_hold_each_state_and_any_two_may_fail(world):
     hosts += [await world.start(f"new-{number}", lines(), contact_nodes=[first.name]) for number in range(4)]
     living = await settled(world, [host for host in hosts if host.running])
     assert sum([len(await rows_on(host)) for host in living]) == 5 * len(KEYS)
+
+
+@pytest.mark.slow
+@story
+async def test_a_comparison_that_outlasts_a_step_brings_no_row_of_a_lost_partition_back(world):
+    first, *others = hosts = await hosts_of(world, 5)
+    await ask(first, "before")
+    driver = driver_of(first)
+    held_before = bytes(range(PARTS))
+    hosts += [await world.start(f"new-{number}", lines(), contact_nodes=[first.name]) for number in range(3)]
+    await settled(world, hosts)
+    kept = await rows_on(first)
+    assert len(kept) < len(KEYS)
+    for other in others:
+        with pytest.raises(Interrupted):
+            await first.run(pull, driver, driver_of(other).machine.record.voter_id, held_before)
+    assert await rows_on(first) == kept
 
 
 @pytest.mark.slow

@@ -14,7 +14,7 @@ from barrel_p2p.storage.embedded.wire import DIGESTS, Copy, Digest, List, Reques
 
 
 class Interrupted(Exception):
-    """The source or our own disk has failed."""
+    """The source or our own disk has failed, or the roster has changed."""
 
 
 class TooFewCopies(Interrupted):
@@ -32,7 +32,7 @@ async def pull(
     """Take over the promises and the newer states of a source. Return those of its rows that were damaged."""
     after = b""
     damaged = []
-    while pages := await _ask(driver, source, Digest(after, parts)):
+    while pages := await _ask(driver, source, parts, Digest(after, parts)):
         differing = {page.key for page in await perform(driver, Differ(after, parts, pages))}
         progress()
         for page in pages:
@@ -123,14 +123,14 @@ async def _pull_range(
     driver: RosterDriver, source: int, parts: bytes, after: bytes, last: bytes, progress: Callable[[], None]
 ) -> list[Row]:
     damaged: list[Row] = []
-    while after < last and (heads := await _ask(driver, source, List(after, parts))):
+    while after < last and (heads := await _ask(driver, source, parts, List(after, parts))):
         damaged += [row for row in heads if row.is_damaged]
         whole = [row for row in heads if not row.is_damaged]
         needed = await perform(driver, Compare(whole))
         wanted = [row.key for row in needed]
         progress()
         while wanted:
-            rows = await _ask(driver, source, Copy(wanted))
+            rows = await _ask(driver, source, parts, Copy(wanted))
             is_complete = all(row.is_damaged or _is_whole(row) for row in rows)
             if not rows or [row.key for row in rows] != wanted[: len(rows)] or not is_complete:
                 raise Interrupted
@@ -147,12 +147,22 @@ def _is_whole(row: Row) -> bool:
     return not row.is_damaged and len(row.data or b"") == row.size
 
 
-async def _ask(driver: RosterDriver, source: int, request: Request) -> Sequence[Row]:
+async def _ask(driver: RosterDriver, source: int, parts: bytes, request: Request) -> Sequence[Row]:
     """Ask again if rows were collected meanwhile, because the answer could bring a deleted state back."""
     while True:
         collections = driver.file.collections
         round = await driver.ask(request, only=source)
-        if round.result != "granted":
+        if round.result != "granted" or not _holds_all(driver, parts):
             raise Interrupted
         if isinstance(request, Digest) or driver.file.collections == collections:
             return round.grants[source].rows
+
+
+def _holds_all(driver: RosterDriver, parts: bytes) -> bool:
+    """A host drops a partition once, when it loses it. Rows that it took over afterwards would stay."""
+    roster = driver.machine.roster
+    if roster is None:
+        return False
+    own = driver.machine.record.voter_id
+    sides = [side.groups() for side in roster.sides()]
+    return all(any(own in groups[part] for groups in sides) for part in parts)
