@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).parents[1]
 DIST = ROOT / "dist"
-MAX_MB = 5  # a build with debug symbols has more
+MAX_MB = 6  # A wheel has some 5 MB. A build with debug symbols has more.
 ARM_GLIBC = Path("/usr/aarch64-linux-gnu")  # of Debian's package libc6-arm64-cross
 LINK = re.compile(r"\]\((?!https?:|#)")
 IMAGE = re.compile(r'(!\[[^]]*\]\(|src=")(?!https?:)')
