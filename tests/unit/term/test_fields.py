@@ -115,8 +115,8 @@ MaybeStatus = Status | None
 ORDERS = {
     "dataclass": "@dataclass\nclass Order",
     "keywords": "@dataclass(kw_only=True, frozen=True, slots=True)\nclass Order",
-    "named tuple": "@sendable('Shop.Order')\nclass Order(NamedTuple)",
-    "attrs": "import attrs\n@sendable('Shop.Order')\n@attrs.define\nclass Order",
+    "named tuple": "@sendable('Shop.Sale')\nclass Order(NamedTuple)",
+    "attrs": "import attrs\n@sendable('Shop.Sale')\n@attrs.define\nclass Order",
 }
 SPELLINGS = [
     *("Status", "Status | None", "None | Status", "Optional[Status]", "typing.Optional['Status']"),

@@ -91,7 +91,7 @@ class Line:
     def __post_init__(self):
         runs.append("line")
 
-@sendable("Shop.Order")
+@sendable("Shop.Sale")
 @dataclass
 class Order:
     lines: dict[str, Line]
