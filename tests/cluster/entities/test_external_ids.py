@@ -13,6 +13,7 @@ import pytest
 from harness.cluster import ask, new_cluster
 from harness.member import Tally
 from harness.waiting import until
+from harness.wine import WINE
 
 IDS = int(os.environ.get("TEST_IDS", "1500"))
 KILLS = max(2, IDS // 10_000)
@@ -21,6 +22,7 @@ NAMES = ["ann", "bob", "eve"]
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(WINE, reason="Wine reports no closed UDP ports, so each kill and each early dial takes long")
 @pytest.mark.timeout(150 + IDS // 50)
 async def test_each_retry_gets_its_first_reply(tmp_path):
     async with new_cluster(tmp_path, limit=120 + IDS // 50) as cluster:

@@ -21,7 +21,7 @@ from barrel_p2p.storage.postgres.resolving import ResolvingLoop
 from harness.net.wire import do, skip_without_namespaces
 from harness.waiting import until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.unix("it needs network namespaces")]
 
 HOST = "127.0.0.1"
 FIRST_PORT = 40_000
