@@ -148,6 +148,7 @@ async def test_the_real_time_of_handlers_and_concurrent_methods_does_not_count(i
         assert len(runs) == 20
 
 
+@pytest.mark.slow
 async def test_reminders_of_one_name_and_time_have_different_keys():
     keys = []
 

@@ -285,6 +285,7 @@ async def test_a_handler_that_outlives_its_caller_is_reported_until_it_ends(worl
     assert "cancellable=True" in warning and "in Worker.handle_call" in warning
 
 
+@pytest.mark.slow
 @promise("pools", "casts")
 @pytest.mark.parametrize(
     ("seconds", "begun", "warnings"),

@@ -59,6 +59,7 @@ def test_ping_and_call(erlang: Erlang, shell: Shell) -> None:
     assert shell.run("call", ERL, "no", "such", status=1).startswith(f"barrel: {ERL} has no no:such/0")
 
 
+@pytest.mark.slow
 def test_all_is_well(erlang: Erlang, shell: Shell) -> None:
     text = shell.run("doctor", ERL)
     assert marks(text) == dict.fromkeys(

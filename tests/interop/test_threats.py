@@ -153,6 +153,7 @@ async def test_a_stolen_cookie_lets_a_new_name_in_with_tofu_but_not_in_strict_mo
         await eve.dial(strict.name, strict.listen_address)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster_secret", [None, "a-secret-from-which-the-keys-follow"])
 async def test_who_answers_a_first_dial_can_relay_the_proof_of_a_cookie_but_not_of_a_secret(
     cluster_secret: str | None, stack: AsyncExitStack, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -120,6 +120,7 @@ ENTITY_LAYERS = [
 ]
 
 
+@pytest.mark.slow
 def test_imports_point_down_among_the_subpackages_of_entities() -> None:
     package = PACKAGE / "entities"
     layer = {subpackage: at for at, subpackages in enumerate(ENTITY_LAYERS) for subpackage in subpackages}

@@ -114,6 +114,7 @@ def test_an_app_that_blocks_is_named_with_its_own_file(shell: Shell) -> None:
     assert "slow.py:2) of <Process" in shell.run("start", BOB, "--app", "slow:main")
 
 
+@pytest.mark.slow
 def test_json_logs_are_one_object_a_line(shell: Shell) -> None:
     text = shell.run("start", BOB, "--app", "shop:seven", "--json-logs", status=7)
     records: list[dict[str, Any]] = [json.loads(line) for line in text.splitlines()]

@@ -41,6 +41,7 @@ async def test_unpin_closes_the_connections_and_names_the_nodes_that_it_missed(c
             await laptop.connect(server.name)
 
 
+@pytest.mark.slow
 async def test_unpin_with_trust_on_first_use_keeps_the_connection_and_admits_the_next_key(cluster, tmp_path):
     server = await cluster.node("server", cookie="secret", admin_nodes=[OPS])
     old = await cluster.node("worker", cookie="secret")

@@ -108,6 +108,7 @@ async def upgrade_seed(pod, tmp_path, member):
         (tmp_path / NAMES[0] / name).unlink()
 
 
+@pytest.mark.slow
 async def test_an_upgraded_seed_finds_the_node_of_a_pin_before_it_is_ready(pod, tmp_path):
     async with pod(NAMES[1], base_backoff_ms=300_000) as member:
         await upgrade_seed(pod, tmp_path, member)

@@ -108,6 +108,7 @@ async def test_a_node_that_stops_finishes_the_calls_of_others(cluster: Cluster) 
     assert await asyncio.gather(*running) == ["late", "one", "two", "worked"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("caller", ["alice", "bob", "guest"])
 async def test_a_node_that_stops_finishes_the_calls_that_come_through_a_proxy(cluster: Cluster, caller: str) -> None:
     guest, alice, bob = await cluster.neighbours("guest", "alice", "bob")

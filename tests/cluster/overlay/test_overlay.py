@@ -158,6 +158,7 @@ async def test_channels_that_nobody_uses_are_closed_and_open_again(cluster: Clus
     await until(lambda: set(bob.nodes()) == set(bob.active_view()), 30)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("quick_release")
 async def test_an_open_stream_keeps_its_channel(cluster: Cluster, carrier: str) -> None:
     if carrier != "barrel_p2p":

@@ -90,6 +90,7 @@ async def test_the_last_host_of_a_healthy_cluster_can_still_save(step, caplog):
     assert not [text for text in ("taken over", "has moved") if text in caplog.text]
 
 
+@pytest.mark.slow
 async def test_a_node_that_is_killed_before_its_kind_has_joined_leaves_no_timer():
     async with LocalCluster(2) as cluster:
         node = cluster.nodes[1]

@@ -136,6 +136,7 @@ async def test_an_atomic_method_cannot_call_one_of_another_entity(world, make_id
     assert [await host.run(host.node.entities.state, *each) for each in [(Job, 1), (Stock, "tea")]] == [None, None]
 
 
+@pytest.mark.slow
 @story
 async def test_a_retry_is_refused_only_if_its_arguments_differ(world):
     host = await shop(world)

@@ -63,6 +63,7 @@ async def test_a_holder_that_is_cut_off_is_cancelled_before_the_next_one_enters(
     assert isinstance(held.exception(), LockLost)
 
 
+@pytest.mark.slow
 @story
 async def test_a_block_that_catches_its_cancellation_still_raises(world):
     first, *others = await voters(world)

@@ -149,6 +149,7 @@ def test_reminders_fire_after_the_whole_cluster_has_ended(others, wait):
     World().play(play, limit=2 * SILENT_S)
 
 
+@pytest.mark.slow
 @story
 async def test_a_node_forgets_members_that_left_long_ago(world):
     fired = Fired()

@@ -85,6 +85,7 @@ async def die(host):
     await asyncio.Event().wait()
 
 
+@pytest.mark.slow
 @each_kind
 @pytest.mark.parametrize("error", [OSError, Refused])
 @story

@@ -462,6 +462,7 @@ async def test_a_task_of_an_ended_process_cannot_save(world):
     assert await ask(host, 0) == [0, 1]
 
 
+@pytest.mark.slow
 @story
 async def test_errors_name_their_cause(world):
     class Broken(Worker):

@@ -180,6 +180,7 @@ async def test_a_save_needs_an_init_that_takes_the_state(world):
     assert "TypeError" in (error := await host.run(Box.ref(1).keep, "plain")) and "state=None" in error
 
 
+@pytest.mark.slow
 @story
 async def test_clients_alone_save_nothing(world):
     client = await world.client(lambda node: node.entities.register(Box))

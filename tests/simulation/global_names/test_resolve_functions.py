@@ -10,6 +10,7 @@ from harness.process.processes import idle
 from harness.stories import story
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("meeting", ["connect", "join", "heal"])
 @pytest.mark.parametrize("outcome", ["own", "other", "none", "nonsense", "crash", "hang"])
 @story

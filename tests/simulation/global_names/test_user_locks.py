@@ -139,6 +139,7 @@ async def assert_respects_the_holder(world, host):
     assert not await attempt
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chain", [1, pytest.param(3, marks=pytest.mark.slow)])
 @story
 async def test_a_member_respects_the_locks_of_the_cluster_that_its_contact_is_joining(world, chain):
@@ -330,6 +331,7 @@ async def test_a_client_sets_its_lock_on_a_new_member_where_a_rival_was_first(wo
     assert not await is_free(new)
 
 
+@pytest.mark.slow
 @story
 async def test_a_new_member_gets_no_lock_that_a_client_has_freed_or_has_set_on_chosen_nodes(world):
     old = await world.start("old")

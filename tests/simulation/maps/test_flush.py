@@ -111,6 +111,7 @@ async def test_a_refused_write_fails_each_flush_until_it_is_replaced(world, opti
     assert dict(orders(holder)) == {1: "good", 3: "good"}
 
 
+@pytest.mark.slow
 @story
 async def test_a_member_that_takes_the_write_outweighs_one_that_refuses_it(world):
     writer, *holders = await world.cluster(3)

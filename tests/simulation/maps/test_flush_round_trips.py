@@ -3,6 +3,8 @@
 import asyncio
 from functools import partial
 
+import pytest
+
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.pings import Pings
 from barrel_p2p.maps.file_checks import FileChecks
@@ -100,6 +102,7 @@ async def test_a_lost_connection_ends_the_wait_for_its_member(world):
     assert await flushing is None
 
 
+@pytest.mark.slow
 @story
 async def test_an_answer_counts_that_has_arrived_during_a_pause_of_the_writer(world, monkeypatch):
     writer, holder = await world.cluster(2, opener())

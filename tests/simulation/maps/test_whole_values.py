@@ -176,6 +176,7 @@ def containers_in(value):
             yield from containers_in(part)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(3, for_release=100))
 @story
 async def test_each_container_of_a_read_refuses_each_change_and_each_copy_is_plain(world, seed):
@@ -342,6 +343,7 @@ async def test_a_miss_whose_twin_exists_raises(world, stored, asked):
 # --- the end of a copy ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["close", "delete", "close and open", "close and open and close", "close and stop"])
 @pytest.mark.parametrize("options", [{}, PERSIST], ids=["memory", "file"])
 @story

@@ -54,6 +54,7 @@ async def test_a_node_that_chooses_its_own_paths_passes_hints_on_but_dials_none(
     assert hint_of(third) == ADDRESS
 
 
+@pytest.mark.slow
 @story
 async def test_the_hint_of_the_latest_run_counts_until_that_run_has_ended(world):
     first, second = await world.cluster(2)

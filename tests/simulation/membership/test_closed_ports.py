@@ -26,6 +26,7 @@ async def workers_of(world, backend, count):
     return workers
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("shares", "unaware"), [(True, range(1)), (False, range(23, 32))], ids=["shared", "alone"])
 @story
 async def test_all_nodes_of_a_machine_notice_a_kill_because_they_share_its_reports(world, monkeypatch, shares, unaware):

@@ -53,6 +53,7 @@ def test_six_nodes_are_one_cluster_before_any_is_ready(seed):
     World(seed).play(cold_start, limit=GRACE + 5)
 
 
+@pytest.mark.slow
 @story
 async def test_a_node_that_meets_two_clusters_merges_them_before_it_is_ready(world):
     hosts, names = pods(world, 5)

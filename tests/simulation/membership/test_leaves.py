@@ -100,6 +100,7 @@ async def test_a_node_that_moves_does_not_merge_two_clusters(world):
     await always(lambda: other.node.members() == [mover.name, other.name], 120)
 
 
+@pytest.mark.slow
 @story
 async def test_a_node_that_has_left_can_return(world):
     *others, mover = await world.cluster(4)

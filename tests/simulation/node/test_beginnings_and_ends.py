@@ -71,6 +71,7 @@ async def cut_off_newcomer(world, **options):
 # --- before the join --------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @WAYS
 @pytest.mark.parametrize("seed", seeds(2, for_release=30))
 @story

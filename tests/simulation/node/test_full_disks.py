@@ -49,6 +49,7 @@ async def pay(node):
     await orders(node).flush()
 
 
+@pytest.mark.slow
 @story
 async def test_a_flush_is_confirmed_only_by_a_member_whose_file_has_the_write(world):
     members = first, second = await world.cluster(2, orders)

@@ -119,6 +119,7 @@ async def send_over_slow_link(world, monkeypatch, count):
     return alice, bob, received
 
 
+@pytest.mark.slow
 @story
 async def test_a_stop_waits_while_a_peer_takes_its_messages(world, monkeypatch):
     alice, _, received = await send_over_slow_link(world, monkeypatch, 30)
@@ -136,6 +137,7 @@ async def test_a_stop_warns_when_it_gives_up_on_a_peer_that_takes_nothing(world,
     assert warnings_of(world, f"{LOSS}. That node has taken nothing")
 
 
+@pytest.mark.slow
 @story
 async def test_a_slow_peer_does_not_hold_a_stop_beyond_its_deadline(world, monkeypatch):
     alice, _, received = await send_over_slow_link(world, monkeypatch, 200)

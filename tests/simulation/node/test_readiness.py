@@ -86,6 +86,7 @@ async def test_a_node_that_is_alone_has_nothing_to_wait_for(world):
     assert ready_at_start == [True]
 
 
+@pytest.mark.slow
 @story
 async def test_a_copy_that_never_ends_delays_readiness_only_as_long_as_a_map(world):
     seed = await world.start("seed")

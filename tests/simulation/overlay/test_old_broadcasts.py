@@ -58,6 +58,7 @@ async def test_a_node_may_broadcast_before_it_has_joined(world):
     await world.until(lambda: heard == ["hello"])
 
 
+@pytest.mark.slow
 @story
 async def test_a_newcomer_gets_the_broadcasts_between_its_start_and_its_join(world):
     heard = []

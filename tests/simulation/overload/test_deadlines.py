@@ -231,6 +231,7 @@ async def test_callers_that_retry_at_once_let_the_event_loop_turn(world):
     await rush
 
 
+@pytest.mark.slow
 @both
 @story
 async def test_streams_and_concurrent_calls_begin_only_for_callers_who_wait(world, place):

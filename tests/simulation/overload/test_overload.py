@@ -129,6 +129,7 @@ async def test_waiting_keys_send_no_messages_of_their_own(world, are_running):
     assert all(type(each) is StateUnavailable and "the database is away" in str(each) for each in await calls)
 
 
+@pytest.mark.slow
 @both
 @story
 async def test_a_key_whose_callers_have_timed_out_does_not_start(world, place):

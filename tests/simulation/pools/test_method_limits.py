@@ -204,6 +204,7 @@ async def test_waiting_calls_hold_up_the_senders_to_a_full_mailbox(world):
     assert not await failures(calls) and log.index("sender") > 2
 
 
+@pytest.mark.slow
 @story
 async def test_a_concurrent_method_that_keeps_working_for_nobody_gets_one_warning(world):
     caller, _, jobs, _ = await serve(world, "pid")

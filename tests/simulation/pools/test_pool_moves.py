@@ -200,6 +200,7 @@ async def test_the_hung_source_of_a_move_stays_avoided_after_an_exception_elsewh
     assert series(hung, "process.mailbox.longest") == {(): 1}  # the probe
 
 
+@pytest.mark.slow
 @story
 async def test_malformed_messages_change_nothing(world):
     caller, (worker,), log = await fleet(world, 1)

@@ -43,6 +43,7 @@ async def test_a_call_survives_the_loss_of_its_worker(world, fault):
     assert not any(series(caller, "service.unanswered").values())
 
 
+@pytest.mark.slow
 @story
 async def test_a_request_that_kills_its_workers_costs_two(world):
     caller, _, log = await fleet(world, 4)
@@ -98,6 +99,7 @@ async def test_other_calls_are_not_retried(world, way):
     assert len(log) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 @story
 async def test_no_kill_fails_calls_that_wait_or_move(world, seed):

@@ -208,6 +208,7 @@ async def test_a_hanging_batch_shows_as_stuck(world):
     assert await service.call("busy_s") == pytest.approx(STUCK_S + 4, abs=0.1)
 
 
+@pytest.mark.slow
 @story
 async def test_a_call_can_have_many_items_and_a_timeout_of_its_own(world):
     service = await Service().start(world, "server")

@@ -43,6 +43,7 @@ async def burst(world, place, way, when_full, pause=0):
     return home, pid, got
 
 
+@pytest.mark.slow
 @anywhere
 @anyhow
 @policies
@@ -98,6 +99,7 @@ async def test_a_quick_server_gets_a_whole_burst(world, when_full):
     assert await other.run(call, pid, "count") == len(NUMBERS)
 
 
+@pytest.mark.slow
 @anywhere
 @policies
 @pytest.mark.parametrize("pause", [0, 1])

@@ -34,6 +34,7 @@ class Session(GenServer):
         self.flushed.append(self.seconds)
 
 
+@pytest.mark.slow
 @story
 async def test_children_stop_together_and_each_has_its_own_deadline(world):
     flushed = []

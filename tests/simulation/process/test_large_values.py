@@ -337,6 +337,7 @@ async def test_an_entity_drops_the_calls_that_expire_while_they_are_deferred(wor
     assert (await scene.other.run(model.log))[-1] == -1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stop_s", [0.005, 0.5, BLOCKED_S + 0.1, BLOCKED_S + 0.2])
 @story
 async def test_a_moving_entity_leaves_what_it_has_deferred_to_its_successor(world, stop_s):
@@ -367,6 +368,7 @@ async def test_a_moving_entity_leaves_what_it_has_deferred_to_its_successor(worl
     assert noted == list(range(30))
 
 
+@pytest.mark.slow
 @story
 async def test_a_moving_entity_takes_the_deferred_call_that_an_open_call_needs(world):
     released = asyncio.Event()
@@ -505,6 +507,7 @@ async def test_a_call_times_out_at_a_channel_that_others_have_crowded(world):
         await scene.source.run(Model.at(scene.pids[scene.slow], timeout=BLOCKED_S / 2).take, 0, value(0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["registry", "global", "entity"])
 @story
 async def test_a_call_in_a_line_follows_its_name(world, kind):
@@ -568,6 +571,7 @@ async def test_a_short_call_passes_at_a_channel_that_others_have_crowded(world):
 KINDS = {"pid": "call", "entity": "call", "pool": "pool call", "rpc": "rpc"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bulk", "small"),
     [(bulk, small) for bulk in ("pid", "entity", "pool") for small in KINDS if KINDS[bulk] != KINDS[small]],
@@ -673,6 +677,7 @@ async def test_no_reply_frees_a_server_that_a_cast_has_suspended(world, beside):
     scene.assert_unharmed()
 
 
+@pytest.mark.slow
 @story
 async def test_a_stream_starves_no_call_of_its_reader_at_a_busy_server(world):
     class Busy(Model):
@@ -698,6 +703,7 @@ async def test_a_stream_starves_no_call_of_its_reader_at_a_busy_server(world):
     await asyncio.gather(reading, working)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "way"), [*product(["pid", "entity", "pool"], ["call", "stream"]), ("node", "rpc")])
 @story
 async def test_the_request_of_a_server_begins_after_its_own_replies_have_left(world, kind, way):
@@ -722,6 +728,7 @@ async def test_the_request_of_a_server_begins_after_its_own_replies_have_left(wo
     scene.assert_unharmed()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["pid", "entity"])
 @story
 async def test_a_call_of_a_pool_begins_after_the_requests_of_its_own_process_have_left(world, kind):
@@ -770,6 +777,7 @@ async def test_an_instance_stays_in_its_pool_while_its_end_waits_for_its_replies
     await asyncio.gather(stopping, replies)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("uses_pool", [False, True])
 @pytest.mark.parametrize("kind", ["pid", "entity", "registry"])
 @story

@@ -204,6 +204,7 @@ async def failure_of(calling):
     return type(raised.value), raised.value.may_have_run
 
 
+@pytest.mark.slow
 @story
 async def test_each_cause(world, runs):
     async def program(node):

@@ -105,6 +105,7 @@ class Scene:
         await self.caller.run(start)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("sender", "address", "timeout"), CELLS)
 @story
 async def test_whether_a_timeout_runs_behind_the_senders_own_call(world, sender, address, timeout):
@@ -114,6 +115,7 @@ async def test_whether_a_timeout_runs_behind_the_senders_own_call(world, sender,
     assert seconds > 2 * TIMEOUT_S if is_answered else seconds == pytest.approx(TIMEOUT_S, abs=0.05)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("address", ADDRESSES)
 @pytest.mark.parametrize("sender", TABLE)
 @story
@@ -126,6 +128,7 @@ async def test_each_call_times_out_at_a_peer_that_takes_nothing(world, sender, a
     assert seconds == pytest.approx(TIMEOUT_S, abs=TIMEOUT_S / 10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("address", ADDRESSES)
 @pytest.mark.parametrize("sender", ["spawned process", "block", "no process"])
 @story

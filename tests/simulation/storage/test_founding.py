@@ -384,6 +384,7 @@ def test_three_new_hosts_survive_their_founder_from_the_first_sign_of_life(seed,
     World(seed).play(lose_founder)
 
 
+@pytest.mark.slow
 def test_hosts_that_register_together_save_before_a_second_has_passed():
     """The slower ones are still opening their files when the first inquiry comes."""
 
