@@ -348,6 +348,24 @@ async def test_a_comparison_that_outlasts_a_step_brings_no_row_of_a_lost_partiti
 
 @pytest.mark.slow
 @story
+async def test_a_repair_that_outlasts_a_step_brings_no_row_of_a_lost_partition_back(world):
+    first, *_ = hosts = await hosts_of(world, 5)
+    await ask(first, "before")
+    held_before = {row.key for row in await rows_on(first)}
+    hosts += [await world.start(f"new-{number}", lines(), contact_nodes=[first.name]) for number in range(3)]
+    await settled(world, hosts)
+    kept = await rows_on(first)
+    assert len(kept) < len(held_before)
+    file = driver_of(first).file
+    file.damaged |= held_before  # as if the damage had been found just before the step
+    file.to_restore |= held_before
+    await first.run(file.found_damage)
+    await world.until(lambda: not file.damaged)
+    assert await rows_on(first) == kept
+
+
+@pytest.mark.slow
+@story
 async def test_copies_makes_a_save_wait_for_more_disks_that_answer(world):
     first, _, slow = await hosts_of(world, 3, lines(copies=3))
     keys = [key for key in KEYS if first.node.entities.owner(KIND, key) == first.name]

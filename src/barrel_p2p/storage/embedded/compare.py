@@ -55,6 +55,9 @@ async def restore(driver: RosterDriver, roster: Roster, key: bytes, doubt: Row |
     """
     group = roster.present.groups()[key[0]]
     found = await _copies(driver, group, key)
+    if _has_dropped(driver, key[0]):  # The damage has gone with the row, and a new copy would stay.
+        driver.file.damaged.discard(key)
+        return
     whole = {voter_id: row for voter_id, row in found.items() if row.key == key and _is_whole(row)}
     has_outsiders = not roster.present.voter_ids().issuperset(roster.donors)
     rows = sorted(whole.values(), key=lambda row: row.version, reverse=True)
@@ -80,6 +83,11 @@ async def _copies(driver: RosterDriver, group: Group, key: bytes) -> dict[int, R
             for row in reply.rows:
                 found[voter_id] = row
     return found
+
+
+def _has_dropped(driver: RosterDriver, part: int) -> bool:
+    roster = driver.machine.roster
+    return roster is not None and part in roster.dropped_by(driver.machine.record.voter_id)
 
 
 def _require_given_up(driver: RosterDriver, absent: Sequence[Voter], key: bytes) -> None:

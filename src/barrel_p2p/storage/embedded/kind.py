@@ -11,7 +11,6 @@ from typing import Final
 from msgspec import Struct
 
 from barrel_p2p.errors import StoreError
-from barrel_p2p.storage.contract import PARTS
 from barrel_p2p.storage.embedded.catch_up import catch_up
 from barrel_p2p.storage.embedded.driver import TICK_S, RosterDriver
 from barrel_p2p.storage.embedded.founding import Founding, advice
@@ -109,11 +108,8 @@ class KindStore:
         if roster.next is not None:
             if voter_id in roster.next.voter_ids():
                 self._catching_up = start_task(catch_up(self.driver, roster, self._stalled), self._context.runtime.loop)
-        elif voter_id in roster.present.voter_ids():
-            groups = roster.present.groups()
-            foreign = [part for part in range(PARTS) if voter_id not in groups[part]]
-            if foreign:
-                self.driver.file.submit([DropParts(foreign)], lambda _: None)
+        elif dropped := roster.dropped_by(voter_id):
+            self.driver.file.submit([DropParts(dropped)], lambda _: None)
 
     def _stalled(self, reason: str) -> None:
         roster = self.machine.record.roster

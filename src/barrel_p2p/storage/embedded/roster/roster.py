@@ -127,6 +127,12 @@ class Roster(Struct, frozen=True, array_like=True):
         by_side = [side.groups() for side in self.sides()]
         return [tuple(dict.fromkeys(groups)) for groups in zip(*by_side, strict=True)]
 
+    def dropped_by(self, voter_id: int) -> list[int]:
+        """The partitions whose rows a voter drops at this step. During a change, any row may still be needed."""
+        if self.next is not None or voter_id not in self.present.voter_ids():
+            return []
+        return [part for part, group in enumerate(self.present.groups()) if voter_id not in group]
+
 
 def is_majority(voter_ids: Collection[int], group: Group) -> bool:
     return 2 * len(group.intersection(voter_ids)) > len(group)
