@@ -57,7 +57,12 @@ def start(tmp_path: Path) -> Iterator[Start]:
 
 def line_with(program: subprocess.Popen[str], text: str) -> str:
     assert program.stdout is not None
-    return next(line for line in program.stdout if text in line)
+    skipped = []
+    for line in program.stdout:
+        if text in line:
+            return line
+        skipped.append(line)
+    pytest.fail(f"{program.args} has ended without {text!r}. Its last lines:\n{''.join(skipped[-60:])}")
 
 
 def quoted(page: str, program: Path) -> bool:
@@ -185,7 +190,7 @@ def test_no_job_is_lost_or_billed_twice_under_twenty_kills(tmp_path: Path, start
         options = "--app", "jobs:host", "--contact-nodes", contacts, "--admin-nodes", "*@127.0.0.1"
         program = start(*BARREL[1:], "start", f"{name}@127.0.0.1", *options)
         line_with(program, "is up")
-        threading.Thread(target=list, args=(program.stdout,), daemon=True).start()  # A full pipe would block it.
+        threading.Thread(target=program.stdout.read, daemon=True).start()  # A full pipe would block it.
         return program
 
     hosts: dict[str, subprocess.Popen[str]] = {}
