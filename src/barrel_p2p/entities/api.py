@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import aclosing
 from functools import partial
 from os import PathLike
 from pathlib import Path
 from typing import Any, Literal
 
-from barrel_p2p.entities.admin import backup, wire
+from barrel_p2p.entities.admin import backup, failover, wire
 from barrel_p2p.entities.admin.reports import EntityHost, Forgetting, Restored
 from barrel_p2p.entities.admin.service import StateAdmin
 from barrel_p2p.entities.entity import Entity, kind_of
@@ -191,17 +191,29 @@ class Entities:
         that node in its ``admin_nodes``. A key that was given as ``bytes`` comes back as ``str`` if it is UTF-8.
 
         Args:
-            through: The host to ask. Default: this node if it is a host, else any host.
+            through: The host to ask. Default: this node if it is a host, else any host. Only with the default, a
+                read goes on through another host if its own is lost. A listing still has each key once.
 
         Raises:
             StateUnavailable: The store is out of reach, or no living node hosts the kind.
-            Refused: This node is not in the host's ``admin_nodes``, or ``through`` isn't a host.
-            NodeDown: The connection to the host was lost.
+            Refused: This node is not in the host's ``admin_nodes``, or ``through`` isn't a host, or it has restarted
+                during a listing.
+            NodeDown: The connection to the host was lost, and no other host has taken over.
         """
-        async with aclosing(self._admin.pages(_text_of(kind), through)) as pages:
+        name = _text_of(kind)
+        async with aclosing(failover.listing(self._admin, name, through, partial(self._rows, name))) as pages:
             async for page in pages:
-                for row in page.rows:
+                for row, _ in page:
                     yield term_of(row)
+
+    async def _rows(self, kind: str, host: Atom) -> AsyncGenerator[list[wire.Entry], None]:
+        async with aclosing(self._admin.pages(kind, host)) as pages:
+            async for page in pages:
+                yield [(row, b"") for row in page.rows]
+
+    async def _read(self, kind: Kind, through: str | None, request: wire.Read | wire.Hosts) -> wire.Result:
+        name = _text_of(kind)
+        return await failover.read(self._admin, name, through, lambda host: self._admin.ask(name, host, request))
 
     async def state(self, kind: Kind, key: Any, *, raw: bool = False, through: str | None = None) -> Any:
         """Return the state that a key has last saved, or None. Its process is neither started nor disturbed.
@@ -215,7 +227,7 @@ class Entities:
         Raises:
             DecodeError: This program can't rebuild the state. Other errors are those of ``keys``.
         """
-        data = (await self._admin.ask(_text_of(kind), through, wire.Read(Key(key).row()))).state
+        data = (await self._read(kind, through, wire.Read(Key(key).row()))).state
         if not data:
             return None
         return data if raw else self._decode(kind, data)
@@ -238,7 +250,8 @@ class Entities:
         Entities keep running, so the states are not all of the same moment. Arguments and errors are as for ``state``.
         """
         name, decode = _text_of(kind), partial(self._decode, kind)
-        async with aclosing(backup.batches(self._admin, name, through)) as batches:
+        begin = partial(backup.batches, self._admin, name)
+        async with aclosing(failover.listing(self._admin, name, through, begin)) as batches:
             async for batch in batches:
                 for row, data in batch:
                     try:
@@ -305,7 +318,7 @@ class Entities:
 
     async def hosts(self, kind: Kind, *, through: str | None = None) -> list[EntityHost]:
         """Return the hosts of a kind, also the missing ones. This works while the store is out of reach."""
-        return list((await self._admin.ask(_text_of(kind), through, wire.Hosts())).hosts)
+        return list((await self._read(kind, through, wire.Hosts())).hosts)
 
     async def forget_host(
         self, kind: Kind, *hosts: str, accept_loss: bool = False, dry_run: bool = False, through: str | None = None

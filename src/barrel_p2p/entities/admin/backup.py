@@ -10,7 +10,7 @@ from contextlib import aclosing
 from functools import partial
 from typing import IO, Final
 
-from barrel_p2p.entities.admin import files, wire
+from barrel_p2p.entities.admin import failover, files, wire
 from barrel_p2p.entities.admin.backup_file import Reader, Writer, is_backup_of
 from barrel_p2p.entities.admin.files import OpenFile, Place
 from barrel_p2p.entities.admin.records import is_skipped
@@ -58,10 +58,9 @@ def paged(entries: Iterable[Entry]) -> Iterator[tuple[Entry, ...]]:
 
 
 async def batches(
-    admin: StateAdmin, kind: str, through: str | None, *, whole: bool = False
+    admin: StateAdmin, kind: str, host: Atom, *, whole: bool = False
 ) -> AsyncGenerator[Iterable[Entry], None]:
     """Yield all rows with their states, or their ``whole`` records. Reading takes no key, so processes go on."""
-    host = await admin.choose_host(kind, through)
     await admin.ask(kind, host, wire.Hosts())  # This connects, which tells the release of the host.
     if admin.takes_pages(host):
         cursor = None
@@ -78,14 +77,18 @@ async def batches(
 
 
 async def back_up(admin: StateAdmin, kind: str, target: Place, through: str | None, *, overwrite: bool) -> int:
-    """Return the number of states."""
-    host = await admin.choose_host(kind, through)
+    """Return the number of states. A stream as the ``target`` needs ``through``, because it can't begin anew."""
     what = "this kind. To replace it, pass --overwrite or overwrite=True"
-    async with files.writing(admin.context.disk, target, partial(is_backup_of, kind), what, overwrite=overwrite) as out:
-        return await write_kind(admin, kind, host, out, out.file, Observer())
+    is_earlier = partial(is_backup_of, kind)
+
+    async def attempt(host: Atom) -> int:
+        async with files.writing(admin.context.disk, target, is_earlier, what, overwrite=overwrite) as out:
+            return await write_kind(admin, kind, host, out, out.file, Observer())
+
+    return await failover.read(admin, kind, through, attempt)
 
 
-async def write_kind(admin: StateAdmin, kind: str, host: str, out: OpenFile, file: IO[bytes], seen: Observer) -> int:
+async def write_kind(admin: StateAdmin, kind: str, host: Atom, out: OpenFile, file: IO[bytes], seen: Observer) -> int:
     """Write a kind into ``file``, which is ``out`` or a part of it. Return the number of states.
 
     Reminders that are in no record are listed before and after the states, because they may move into their records.

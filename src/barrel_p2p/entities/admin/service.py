@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Collection
 from functools import partial
 from typing import Final
 
@@ -68,20 +68,30 @@ class StateAdmin(NodeService):
 
     # --- asking -------------------------------------------------------------------------------------------------------
 
-    async def choose_host(self, kind: str, through: str | None) -> Atom:
+    def living(self, kind: str) -> dict[Atom, int]:
+        """The living hosts of a kind, and their creations."""
+        return self._entities.table.living(kind)
+
+    async def choose_host(
+        self, kind: str, through: str | None, *, without: Collection[tuple[Atom, int | None]] = ()
+    ) -> Atom:
+        """``without`` has hosts with their creations. A later run of such a host may be chosen."""
         if not isinstance(kind, str) or not 0 < len(kind) <= 100:
             raise ValueError(f"the kind of an entity is a text of 1 to 100 characters, not {kind!r:.200}")
         if through is not None:
             return validate_node_name(through)
         if kind in self._entities.hosts:
             return self.context.name
-        table = self._entities.table
-        await wait_until(lambda: table.living(kind) or self._is_stopped, POLL_INTERVAL_S, FIND_S)
-        if not table.living(kind):
-            if self._is_stopped:
-                await raise_next_turn(unavailable(f"{self.context.name} has stopped"))
+
+        def hosts() -> list[Atom]:
+            return [host for host, creation in self.living(kind).items() if (host, creation) not in without]
+
+        await wait_until(lambda: hosts() or self._is_stopped, POLL_INTERVAL_S, FIND_S)
+        if self._is_stopped:
+            await raise_next_turn(unavailable(f"{self.context.name} has stopped"))
+        if not hosts():
             raise unavailable(f"{self.context.name} knows no living host of {kind!r}: check the name, or start one")
-        return min(table.living(kind), key=lambda host: (not self.context.is_connected(host), host))
+        return min(hosts(), key=lambda host: (not self.context.is_connected(host), host))
 
     async def ask(self, kind: str, through: str | None, request: wire.Request) -> wire.Result:
         host = await self.choose_host(kind, through)
@@ -107,10 +117,10 @@ class StateAdmin(NodeService):
         return not (await self._ask("", node, wire.Init())).found
 
     async def pages(
-        self, kind: str, through: str | None, *, of_reminders: bool = False, whole: bool = False
+        self, kind: str, host: str, *, of_reminders: bool = False, whole: bool = False
     ) -> AsyncGenerator[wire.Result, None]:
         """Yield the keys that have a state, or the reminders."""
-        host, cursor = await self.choose_host(kind, through), 0
+        cursor = 0
         while True:
             page = await self.ask(kind, host, wire.List(cursor, of_reminders, whole))
             yield page
@@ -131,7 +141,7 @@ class StateAdmin(NodeService):
         is_passed_on = isinstance(request, (wire.Evict, wire.EvictAll)) or (
             isinstance(request, (wire.Forget, wire.Locate, wire.Release, wire.ReleaseAll)) and request.is_passed_on
         )
-        if not (channel.is_admin or (is_passed_on and channel.name in self._entities.table.living(kind))):
+        if not (channel.is_admin or (is_passed_on and channel.name in self.living(kind))):
             raise Refused(
                 f"{channel.name} may not manage saved states on {self.context.name}: add it to the admin_nodes of "
                 "that host. A client has no fixed name, so use a Node, or give a barrel command such a name with --as"
@@ -142,7 +152,7 @@ class StateAdmin(NodeService):
             return wire.Result(found=not await self._initialization.init())
         if isinstance(request, wire.NodeRequest):
             return await self._member.perform(asker, request)
-        host, hosts = self._entities.hosts.get(kind), partial(self._entities.table.living, kind)
+        host, hosts = self._entities.hosts.get(kind), partial(self.living, kind)
         if host is None:
             advice = (
                 f"Ask one of its hosts: {', '.join(sorted(hosts()))}" if hosts() else "It knows no host of that kind"
@@ -204,7 +214,7 @@ class StateAdmin(NodeService):
         async def runs_on(host: Atom) -> bool:
             return (await self._ask(kind, host, structs.replace(request, is_passed_on=True))).runs_on is not None
 
-        hosts = {self.context.name, *self._entities.table.living(kind)}
+        hosts = {self.context.name, *self.living(kind)}
         found = await processes.find(self._entities.owner(kind, key_of(request.row).part), hosts, runs_on)
         return found and str(found)
 
@@ -213,7 +223,7 @@ class StateAdmin(NodeService):
         states = self._entities.hosts[kind].states
         if states.embedded is not None:
             return self._roster(states).hosts()
-        names = sorted({self.context.name, *self._entities.table.living(kind)})
+        names = sorted({self.context.name, *self.living(kind)})
         return [EntityHost(str(name), "up", False) for name in names]
 
     def _roster(self, states: StateStore) -> RosterAdmin:
