@@ -74,7 +74,11 @@ async def hang(host):
     host.block(600)
 
 
-FAULTS = [kill, power_off, stop, kill_and_start, restart, hang]
+async def freeze(host):
+    host.freeze(600)
+
+
+FAULTS = [kill, power_off, stop, kill_and_start, restart, hang, freeze]
 
 
 def listed(reader, listing, after_each):
@@ -162,6 +166,29 @@ async def test_a_read_that_loses_host_after_host_gives_up(world, monkeypatch):
     (host,), reader = await hosts_and_reader(world, 1)
     with pytest.raises(Refused, match="its host has restarted"):
         await with_faults(reader, reader.node.entities.keys(Note), [1, 20], lambda: replace(host))
+
+
+@pytest.mark.parametrize("pause_s", [0, 16])
+@story
+async def test_nobody_waits_for_a_frozen_host_long_after_its_lease(world, pause_s):
+    """With the pause, the listing asks for its next page only after the lease has ended."""
+    hosts, reader = await hosts_and_reader(world, 3)
+    began = world.now
+
+    async def freeze_and_pause():
+        await freeze(hosts[0])
+        await asyncio.sleep(pause_s)
+
+    keys, _ = await with_faults(reader, reader.node.entities.keys(Note), [1], freeze_and_pause)
+    assert keys == list(SAVED)
+    assert world.now - began < 22
+
+
+@story
+async def test_a_host_that_only_computes_beyond_its_lease_still_answers(world):
+    (host,), reader = await hosts_and_reader(world, 1)
+    host.block(40)
+    assert await reader.run(reader.node.entities.state, Note, "key 07") == 7
 
 
 @story

@@ -17,6 +17,9 @@ from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.admin import wire
 from barrel_p2p.errors import BarrelError, NodeDown, Refused, StateUnavailable, StoreError
+from barrel_p2p.membership.peer import PeerChanged
+from barrel_p2p.membership.service import Membership
+from barrel_p2p.membership.unleased import PING_TIMEOUT_S, is_gone, is_unleased
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.futures import set_result
@@ -48,19 +51,23 @@ class Exchange(PeerListener):
     def __init__(
         self,
         context: ServiceContext,
+        membership: Membership,
         check: Callable[[Channel, str, wire.Request], None],
         perform: Callable[[Atom, str, wire.Request], Awaitable[wire.Result]],
     ) -> None:
         self._context = context
+        self._members = membership.table
         self._check = check
         self._perform = perform
         # An answer to an earlier run of this node fits no request.
         self._asked = PendingRequests[Atom, asyncio.Future[wire.Result | BarrelError]](context.creation << 30)
         self._served = Tasks(context.runtime.loop)
+        self._watches = Tasks(context.runtime.loop)  # of asked peers that may be gone
         self._timers = Timers(context)
         self._is_stopped = False
         context.serve(wire.SERVICE, self._received)
         context.listen(self)
+        membership.watch(self._peer_changed)
 
     async def stop(self) -> None:
         self._is_stopped = True
@@ -68,7 +75,7 @@ class Exchange(PeerListener):
         peers = {number: peer for peer in self._asked for number in self._asked[peer]}
         for number, peer in sorted(peers.items()):
             set_result(self._asked[peer][number], _lost(peer, f"{self._context.name} has stopped"))
-        await cancel_and_wait(*self._served)
+        await cancel_and_wait(*self._served, *self._watches)
         self._timers.close()
 
     # --- asking -------------------------------------------------------------------------------------------------------
@@ -84,6 +91,8 @@ class Exchange(PeerListener):
             self._context.send(peer, wire.SERVICE, wire.encode(wire.Question(number, str(kind), request)), dial=True)
             if (channel := self._context.channel(peer)) is not None:
                 self.peer_up(channel)
+            if is_unleased(self._members[peer]):
+                self._watches.start(self._fail_if_gone(peer, [answer]), Context())
             outcome: wire.Result | BarrelError = await answer
         finally:
             remove_inner(self._asked, peer, number)
@@ -105,6 +114,21 @@ class Exchange(PeerListener):
                 set_result(answer, result)
             case wire.Failure(error, text):
                 set_result(answer, _ERRORS[error](text))
+
+    def _peer_changed(self, change: PeerChanged) -> None:
+        answers = self._asked.to(change.node)
+        if answers and is_unleased(change.after) and not is_unleased(change.before):
+            self._watches.start(self._fail_if_gone(change.node, list(answers.values())), Context())
+
+    async def _fail_if_gone(self, peer: Atom, answers: list[asyncio.Future[wire.Result | BarrelError]]) -> None:
+        """A peer without a lease may only be computing. Then its transport answers, and so will its event loop."""
+
+        def is_needed() -> bool:
+            return is_unleased(self._members[peer]) and not all(answer.done() for answer in answers)
+
+        if await is_gone(self._context, peer, PING_TIMEOUT_S, is_needed):
+            for answer in answers:
+                set_result(answer, _lost(peer, f"{peer} has lost its lease, and its connection doesn't answer"))
 
     def peer_up(self, channel: Channel) -> None:
         if not channel.understands(Feature.STATE_ADMIN):

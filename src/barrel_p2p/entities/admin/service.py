@@ -51,7 +51,7 @@ class StateAdmin(NodeService):
         self.context = context
         self._members = membership.table
         self._entities = entities
-        self._exchange = Exchange(context, self._check, self._perform)
+        self._exchange = Exchange(context, membership, self._check, self._perform)
         self._keys = Listings[bytes](context.rng, len)
         self._reminders = Listings[wire.Reminder](context.rng, lambda reminder: len(wire.encode(reminder)))
         self._entries = Listings[wire.Entry](context.rng, wire.size_of, wire.PAGE_BYTES)
