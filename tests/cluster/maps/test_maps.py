@@ -172,6 +172,8 @@ async def test_a_node_that_was_away_is_equal_after_one_round(cluster: Cluster) -
     m, other = (node.maps.open(NAME, anti_entropy_ms=500) for node in (alice, bob))
     m.update(dict.fromkeys(range(200), "old"))
     await until(lambda: len(other) == 200)
+    await m.synced()  # A copy that is still catching up goes on pulling after it has left, over the open channel.
+    await other.synced()
     await bob.leave()  # closing the channel would prove nothing, since any message opens it again
     await until(lambda: not alice.active_view())
     for number in range(0, 200, 2):
