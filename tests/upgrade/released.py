@@ -108,8 +108,6 @@ READ_INTERNALS = (
     "simulation/atomic/test_atomic_calls.py::test_a_caller_keeps_its_reply_when_another_one_with_its_id_is_done",
     "simulation/atomic/test_atomic_rules.py::test_the_work_for_a_call_does_not_grow_with_the_ids_of_its_key",
 )
-#: It makes the changelog's change for the first start of simulated hosts.
-SINGLE_HOSTS = "tests/harness/single_hosts.py"
 #: It implements the internal interface between a runtime and its network, so it must match today's code.
 NETWORK = "tests/harness/process/processes.py"
 
@@ -119,10 +117,8 @@ if __name__ == "__main__":
     excused = [test for each in BREAKS for test in each.tests]
     excluded = [f"--deselect=tests/{test}" for test in (*READ_INTERNALS, *excused)]
     # The release's sources are in its folder src, which is not on the path. So this Python imports today's code.
-    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-p", "harness.single_hosts"]
-    command += [*files, *excluded, *sys.argv[1:]]
+    command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *files, *excluded, *sys.argv[1:]]
     with tempfile.TemporaryDirectory() as tree:
         shutil.copytree(built(COMMITS[-1]).tree, tree, dirs_exist_ok=True)
-        for file in NETWORK, SINGLE_HOSTS:
-            shutil.copy(ROOT / file, f"{tree}/{file}")
+        shutil.copy(ROOT / NETWORK, f"{tree}/{NETWORK}")
         sys.exit(subprocess.call(command, cwd=tree, env=os.environ | {"XDG_DATA_HOME": f"{tree}/home"}))

@@ -31,6 +31,7 @@ V0_9_0 = "a23cd091"
 V0_10_0 = "262959d8"
 V0_11_0 = "e4b24864"
 V0_12_0 = "501ef2f8"
+V0_13_0 = "5f41eab9"
 #: Every release, the oldest first.
 COMMITS = (
     V0_1_0_FIRST,
@@ -46,6 +47,7 @@ COMMITS = (
     V0_10_0,
     V0_11_0,
     V0_12_0,
+    V0_13_0,
 )
 
 ROOT = Path(__file__).resolve().parents[2]

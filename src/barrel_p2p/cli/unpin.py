@@ -9,7 +9,6 @@ from typing import Final
 from barrel_p2p import Atom, BarrelError, ConfigError, Refused, receive, self_pid, send
 from barrel_p2p.cli.client import client
 from barrel_p2p.cli.exits import FAILED, OK
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.node.key_admin import SERVICE
 from barrel_p2p.process.reasons import is_signal
 from barrel_p2p.support.shown import printable
@@ -41,7 +40,7 @@ async def unpin_on(peers: list[str], arguments: argparse.Namespace) -> int:
 async def _ask(arguments: argparse.Namespace, name: Atom) -> bool:
     async with client(arguments) as visitor:
         channel = visitor.node._kernel.channel(visitor.target)
-        if channel is not None and not channel.understands(Feature.KEY_ADMIN):
+        if channel is not None and not channel.is_python:
             raise Refused("it is an Erlang node, which can't remove a pin while it runs: stop it, and use --data-dir")
         send((SERVICE, visitor.target), (self_pid(), name))
         try:

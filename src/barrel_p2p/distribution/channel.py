@@ -424,7 +424,7 @@ class Channel:
             return
         if process.overflows:
             self._pause(process, process.on_overflow_end)
-        if not is_call and self.understands(Feature.MAILBOXES):
+        if not is_call and self.is_python:
             self._mailboxes().announce(process)
 
     def mailbox_notice(self, runtime: Runtime, notice: Any) -> None:

@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
@@ -330,7 +329,7 @@ class EntitiesService(PeerListener, NodeService):
             return
         if message[0] in REPEATED and self._context.channel(peer) is None:
             return
-        if message[0] == wire.REMINDING and not self._takes_notices(peer):
+        if message[0] == wire.REMINDING and self._context.find_channel(peer) is None:
             return
         if not self._context.is_connected(peer):
             unsent = self._unsent.setdefault(peer, [])
@@ -342,10 +341,6 @@ class EntitiesService(PeerListener, NodeService):
             self._context.send(peer, ENTITIES, (kind, message))
         except EncodeError:  # any Python value can be an exit reason
             self._context.send(peer, ENTITIES, (kind, (*message[:-1], shown(message[-1], 1000))))
-
-    def _takes_notices(self, peer: Atom) -> bool:
-        channel = self._context.find_channel(peer)
-        return channel is not None and channel.understands(Feature.REMINDER_NOTICES)
 
     def _received(self, channel: Channel, term: Any) -> None:
         match term:

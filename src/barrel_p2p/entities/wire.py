@@ -20,8 +20,7 @@ and to any node that has asked for a process::
     {stalled, [{Text, Partitions}], Text}   keys of these partitions wait, and why queued starts wait, or ""
     {overloaded, Keys, Timeouts}            these keys don't start for callers with at most these timeouts, in ms
                                             Without keys, it says that a stalled store is only slow.
-    {reminding, Key, Name}                  this reminder holds up its calls, or "" once it has ended. The node must
-                                            have ``Feature.REMINDER_NOTICES``.
+    {reminding, Key, Name}                  this reminder holds up its calls, or "" once it has ended.
     {gone, Key, Pid}                        it has ended, so forget the pid
     {forgotten, Key, Pid}                   the answer: no further message to the pid will come
 

@@ -6,7 +6,7 @@ on. Each answers when it could take a lock itself. The asker follows the chain, 
 
     joined  ->  {Contacts, Members} | false
 
-The question and its answer travel as those of ``Requests``. Erlang nodes and earlier releases aren't asked.
+The question and its answer travel as those of ``Requests``. Erlang nodes aren't asked.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ class Contacts:
         channel = self._context.channel(node)
         if channel is None or self._table.is_gone(self._table[node]):
             return False
-        return channel.understands(Feature.JOINED_CONTACTS)
+        return channel.is_python
 
     async def _hear_of(self, members: list[Atom]) -> None:
         """A reply can overtake the leases of these members. One that isn't heard of for a lease counts as dead."""

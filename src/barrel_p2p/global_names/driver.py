@@ -20,7 +20,6 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
@@ -249,7 +248,7 @@ class GlobalDriver(Driver, PeerListener):
         channel = self._kernel.find_channel(peer)
         if channel is None:
             return peer in self._members
-        return channel.understands(Feature.GLOBAL_NAMES) and self._has_lease(peer, channel.creation)
+        return channel.is_python and self._has_lease(peer, channel.creation)
 
     def _release_members(self) -> None:
         for peer in filter(self._is_member, [*self._taking_part, *self._asleep]):

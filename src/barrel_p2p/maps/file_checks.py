@@ -4,7 +4,7 @@ These messages go to the name ``barrel_p2p_map_files``::
 
     {check, Map, Number}  {checked, Number, complete | absent | Error}
 
-A copy without a file is complete. So is that of a node without this feature, because it can't tell.
+A copy without a file is complete. So is that of an Erlang node, because it can't tell.
 """
 
 from __future__ import annotations
@@ -48,9 +48,7 @@ class FileChecks(PeerListener):
         channel = self._context.channel(member)
         if channel is None:
             return "failed"
-        if not channel.understands(Feature.MAP_FILES):
-            if channel.is_python and not await self._context.ping(member, STOP_PATIENCE_S):
-                return "failed"
+        if not channel.is_python:
             return "complete"
         number = next(self._numbers)
         answer: asyncio.Future[Answer] = self._context.runtime.loop.create_future()

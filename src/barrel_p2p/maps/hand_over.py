@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.maps.holders import HOLDERS, Holders, Name
@@ -99,7 +98,7 @@ class HandOver:
     def _lists_no_maps(self, peer: Atom) -> bool:
         """An Erlang node doesn't say which maps it has open."""
         channel = self._kernel.channel(peer)
-        return channel is not None and not channel.understands(Feature.HOLDERS)
+        return channel is not None and not channel.is_python
 
     async def _pass_on(self, name: Name, replica: ReplicaDriver) -> None:
         """Others probably have what this node hasn't written. So it tries no silent holder, and reports no failure."""

@@ -66,7 +66,7 @@ class HeartbeatExchange:
         All peers get it, because a node that hears nothing doesn't know who has accepted it as a neighbour.
         """
         for channel in self._context.channels.values():
-            if channel.understands(Feature.HEARTBEATS) and channel not in self._warned:
+            if channel.is_python and channel not in self._warned:
                 self._warned.add(channel)
                 self._context.send(channel.name, HEARTBEATS, {}, urgency=Urgency.ALWAYS)
 

@@ -69,7 +69,7 @@ class PathChecks:
         self._probes.start(peer, PROBE_S, self._conclude, peer, reading)
         if reading.channel is None:
             self._context.dial(peer, NAME)
-        elif reading.channel.understands(Feature.PATH_CHECKS):
+        elif reading.channel.is_python:
             self._ping(peer)
         else:
             self._calls.start(self._context.ping(peer, PROBE_S))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.table import MembershipTable
@@ -21,7 +20,7 @@ class Relays:
     def choose(self, node: Atom) -> Atom | None:
         """Return a relay for a node, if there is one. Each call may choose another."""
         channels = [self._context.channel(peer) for peer in self._overlay.active if peer != node]
-        able = [channel.name for channel in channels if channel is not None and channel.understands(Feature.DETOURS)]
+        able = [channel.name for channel in channels if channel is not None and channel.is_python]
         if not able:
             return None
         failed = self._failed.get(node, [])

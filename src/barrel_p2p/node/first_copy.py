@@ -11,7 +11,6 @@ import logging
 from collections.abc import Iterator, Sequence
 from contextvars import Context
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService, ServiceContext
@@ -92,7 +91,7 @@ class FirstCopy(PeerListener, NodeService):
     def peer_up(self, channel: Channel) -> None:
         if self._has_met_erlang_first is None:
             self._has_met_erlang_first = not channel.is_python
-        is_source = channel.understands(Feature.COPIES) and not channel.is_client
+        is_source = channel.is_python and not channel.is_client
         if is_source and (self._copying is None or not self._copying.done()):
             self._started_by[channel.name] = self._membership.started_by(channel.name)
 

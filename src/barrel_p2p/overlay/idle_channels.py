@@ -20,7 +20,6 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.distribution.peer_driver import PeerDriver
@@ -79,7 +78,7 @@ class IdleChannels(PeerDriver):
     def release(self, peer: Atom) -> None:
         """The membership no longer needs the channel. Close it soon, unless the program has used it."""
         channel = self._connections.up(peer)
-        if channel is not None and channel.understands(Feature.IDLE_CLOSE) and peer not in self._released:
+        if channel is not None and channel.is_python and peer not in self._released:
             self._look(peer, channel)  # the idle time starts here
             self._try_later(peer, RELEASE_TRIES)
 
@@ -102,7 +101,7 @@ class IdleChannels(PeerDriver):
     def _sweep(self) -> None:
         self._timers.start("sweep", self._sweep_seconds, self._sweep)
         for peer, channel in self._connections.channels.items():
-            if channel.understands(Feature.IDLE_CLOSE) and self._unused(peer, channel, self._min_age):
+            if channel.is_python and self._unused(peer, channel, self._min_age):
                 self.tell(events.Unused(peer))
 
     def _try_later(self, peer: Atom, tries: int) -> None:

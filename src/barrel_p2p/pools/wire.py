@@ -57,9 +57,9 @@ class Wire:
         return node == self._context.name or self._context.find_channel(node) is not None
 
     def reaches(self, node: Atom) -> bool:
-        """Whether a node is connected, and understands these messages."""
+        """Whether a node is connected, and runs Python."""
         channel = self._context.find_channel(node)
-        return node == self._context.name or (channel is not None and channel.understands(Feature.POOL_QUEUES))
+        return node == self._context.name or (channel is not None and channel.is_python)
 
     def send(self, node: Atom, what: Atom, instance: Pid, body: object) -> None:
         if node == self._context.name:

@@ -16,7 +16,6 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.lease_table import MAX_NODES
 from barrel_p2p.metrics.instruments import PUBSUB_DROPPED
@@ -80,7 +79,7 @@ class Receiver(Driver):
         channel = None if peer is None else self._context.channel(peer)
         if channel is None:
             return publisher if self._context.is_connected(publisher) else None
-        return peer if channel.understands(Feature.TOPICS) else publisher
+        return peer if channel.is_python else publisher
 
     def _perform(self, action: Any) -> None:
         if type(action) is Deliver:

@@ -10,7 +10,6 @@ import logging
 from functools import partial
 from typing import Any, Final, Literal
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
@@ -206,7 +205,7 @@ class PubSubService(PeerDriver, NodeService):
                     self._sender.tell(Joined())
                 self._standing = "member"
                 channel = self._kernel.find_channel(Atom(peer))
-                floods = channel is None or channel.understands(Feature.TOPICS)
+                floods = channel is None or channel.is_python
                 self.tell(interests.NeighbourUp(Atom(peer), floods))
             case PeerDown(peer):
                 self.tell(interests.NeighbourDown(Atom(peer)))

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.overlay.service import Overlay
@@ -59,5 +58,5 @@ class TopicsDriver(Driver):
         elif (channel := self._context.channel(action.peer)) is None:
             if action.peer == action.ask.run[0]:  # only a node that knows changes has them in its interest
                 self._context.send(action.peer, wire.NAME, wire.of_ask(action.ask), dial=True)
-        elif channel.understands(Feature.TOPIC_CHANGES):
+        elif channel.is_python:
             self._context.send(action.peer, wire.NAME, wire.of_ask(action.ask))

@@ -115,7 +115,7 @@ class ReplicaDriver(PeerDriver):
         channel = self._context.channel(relay or node)
         if self._stopped or channel is None:
             return "failed"
-        if not channel.understands(Feature.COPIES):
+        if not channel.is_python:
             return await self._pull_from_erlang(channel)
         peer = node if relay is None else self._detours.open(node, relay)
         with waiting_in(self._tickets) as ticket:
@@ -394,7 +394,7 @@ class ReplicaDriver(PeerDriver):
         if channel is None:
             self.tell(events.PeerDown(peer))
             return
-        if channel.understands(Feature.COPIES):
+        if channel.is_python:
             self._detours.send(peer, COPIES, (Atom("mark"), self._name))
             self._marks[peer] = self._marks.get(peer, 0) + 1
             if self._marks[peer] >= WINDOW:

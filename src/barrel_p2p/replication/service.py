@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
@@ -164,7 +163,7 @@ class Replication(PeerListener, NodeService):
         channel = self._context.channel(peer)
         if channel is None or self._overlay.is_silent(peer) or (channel.is_client and not self._context.is_client):
             return events.PeerUp(peer, python)
-        return events.PeerUp(peer, python, channel.understands(Feature.COPIES))
+        return events.PeerUp(peer, python, answers_pulls=channel.is_python)
 
     def peer_up(self, channel: Channel) -> None:
         for replica in list(self._replicas.values()):

@@ -16,7 +16,6 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any, Final
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import (
@@ -268,7 +267,7 @@ class Streams:
 
     def _opened(self, channel: Channel, opened: ByteStream, tag: bytes) -> None:
         """A peer has opened a stream."""
-        self._accept(channel.name, opened, tag, receipts=channel.understands(Feature.STREAM_RECEIPTS))
+        self._accept(channel.name, opened, tag, receipts=channel.is_python)
 
     def _accept(self, peer: Atom, opened: ByteStream, tag: bytes, *, receipts: bool) -> None:
         acceptor = self._acceptors.get(tag)
@@ -453,7 +452,7 @@ def _why_none_opens(kernel: Kernel, name: Atom, channel: Channel | None) -> str:
 
 async def _open(kernel: Kernel, channel: Channel, key: bytes) -> ByteStream:
     opened = await _quic(channel).open_stream()
-    opened.begin(key, receipts=channel.understands(Feature.STREAM_RECEIPTS))
+    opened.begin(key, receipts=channel.is_python)
     return opened
 
 

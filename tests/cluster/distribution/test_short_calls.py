@@ -16,7 +16,6 @@ from barrel_p2p import (
     self_pid,
     spawn_link,
 )
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.remote import guests
 from barrel_p2p.distribution.remote.rpc_calls import RPC
 from harness.internals import kernel_of, runtime_of
@@ -53,7 +52,7 @@ async def pair(cluster, is_short=True):
     alice = await cluster.node("alice")
     await alice.connect(bob.name)
     if not is_short:
-        kernel_of(alice).channel(bob.name).lacks |= {Feature.RPC_CALLS}
+        kernel_of(alice).channel(bob.name).is_python = False
     return alice, bob
 
 
@@ -63,7 +62,7 @@ def signals_between(alice, bob):
 
 
 @both_forms
-async def test_only_a_peer_that_announces_it_gets_the_short_rpc(cluster, is_short):
+async def test_only_a_python_peer_gets_the_short_forms(cluster, is_short):
     alice, bob = await pair(cluster, is_short)
     for server in Calculator, Swapped:
         before = signals_between(alice, bob)
@@ -71,7 +70,7 @@ async def test_only_a_peer_that_announces_it_gets_the_short_rpc(cluster, is_shor
         assert signals_between(alice, bob) - before == (2 if is_short else 3)
         before = signals_between(alice, bob)
         assert await server.at(("calculator", bob.name), timeout=LIMIT).subtract(a=5, b=3) == 2
-        assert signals_between(alice, bob) - before == 2
+        assert signals_between(alice, bob) - before == (2 if is_short else 4)
 
 
 @both_forms

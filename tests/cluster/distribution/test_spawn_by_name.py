@@ -19,7 +19,6 @@ from barrel_p2p import (
     spawn_monitor,
     unlink,
 )
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.remote import spawner
 from barrel_p2p.testing import LocalCluster
 from harness.internals import kernel_of
@@ -68,6 +67,6 @@ async def test_the_bound_of_a_mailbox_holds_on_another_node(monkeypatch: pytest.
         with pytest.raises(RemoteError, match="badarg"):
             await spawn(floods_itself, node=bob.name, max_mailbox=2, when_full="explode")
 
-        kernel_of(alice).channels[bob.name].lacks = frozenset({Feature.SPAWN_BOUND})
+        kernel_of(alice).channels[bob.name].is_python = False
         with pytest.raises(NotSupported, match="Erlang node"):
             await spawn(floods_itself, node=bob.name, max_mailbox=2)

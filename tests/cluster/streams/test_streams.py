@@ -31,10 +31,8 @@ from barrel_p2p import (
     send,
     spawn,
 )
-from barrel_p2p.distribution.announcement import Feature
-from barrel_p2p.distribution.channel import Channel
 from harness.cluster import Cluster, new_cluster
-from harness.internals import runtime_of
+from harness.internals import kernel_of, runtime_of
 from harness.logs import warnings_in
 from harness.member import echo_stream
 from harness.waiting import until
@@ -558,12 +556,11 @@ async def test_one_stream_too_many_names_the_limit(cluster: Cluster) -> None:
     released.set()
 
 
-async def test_a_peer_without_receipts_may_answer_and_return(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    understands = Channel.understands
-    monkeypatch.setattr(
-        Channel, "understands", lambda way, what: what != Feature.STREAM_RECEIPTS and understands(way, what)
-    )
+async def test_a_peer_without_receipts_may_answer_and_return(cluster: Cluster) -> None:
     alice, bob = await two(cluster)
+    await alice.ping(BOB)
+    for node, peer in (alice, bob), (bob, alice):
+        kernel_of(node).channel(peer.name).is_python = False
 
     async def answer(stream: Stream) -> None:
         await stream.write(await stream.readexactly(4))

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 import pytest
 
 from barrel_p2p import NOREPLY, Atom, CallError, Entity, GenServer, Refused, call, cast, entity, method
-from barrel_p2p.distribution.announcement import Feature
 from harness.internals import kernel_of, runtime_of
 from harness.logs import warnings_of
 from harness.stories import story
@@ -134,7 +133,7 @@ async def test_a_node_that_knows_no_classes_of_refusals_gets_a_plain_one(world):
     caller = await caller_of(world, "other node", Account)
     host = next(each for each in world.hosts.values() if each is not caller)
     await caller.run(caller.node.connect, host.name)
-    kernel_of(host.node).connections.up(Atom(caller.name)).lacks |= {Feature.REFUSAL_CLASSES}
+    kernel_of(host.node).connections.up(Atom(caller.name)).is_python = False
     with pytest.raises(Refused, match="5 are missing") as refusal:
         await caller.run(Account.ref("ann", timeout=60).charge, 5)
     assert type(refusal.value) is Refused

@@ -217,10 +217,12 @@ async def test_a_lock_does_not_wait_for_a_new_member_that_misses_a_contact(world
 
 
 @story
-async def test_a_lock_does_not_wait_for_a_contact_of_the_last_release(world):
+async def test_a_lock_does_not_wait_for_a_contact_that_runs_erlang(world):
     contact, other = await world.cluster(2)
     kernel_of(contact.node).serve(Atom(Feature.JOINED_CONTACTS.value), lambda channel, term: None)
-    kernel_of(other.node).channel(contact.name).lacks |= {Feature.JOINED_CONTACTS}
+    channel = kernel_of(other.node).channel(contact.name)
+    channel.lacks |= {Feature.JOINED_CONTACTS}
+    channel.is_python = False
     async with asyncio.timeout(1):
         assert await is_free(other)
 

@@ -5,11 +5,9 @@ from functools import partial
 
 import pytest
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.pings import Pings
 from barrel_p2p.maps.file_checks import FileChecks
 from barrel_p2p.replication.driver import ReplicaDriver
-from harness.internals import kernel_of
 from harness.replication.orders import opener, orders, write_and_flush
 from harness.stories import story
 
@@ -30,12 +28,6 @@ def count_round_trips(monkeypatch):
     note(Pings, "for_service")
     note(ReplicaDriver, "pull")
     return asked
-
-
-def forget_file_checks(host, peer):
-    """Let a node take its peer for one of 0.12.0."""
-    channel = kernel_of(host.node).channel(peer.name)
-    channel.lacks = channel.lacks | {Feature.MAP_FILES}
 
 
 @story
@@ -74,19 +66,6 @@ async def test_a_late_broadcast_costs_a_second_comparison_and_no_copy(world, mon
     asked = count_round_trips(monkeypatch)
     assert await write_and_flush(writer, {1: "paid"}) is None
     assert (asked, dict(orders(holder))) == (["ask", "ask"], {1: "paid"})
-
-
-@story
-async def test_a_member_without_file_checks_confirms_only_what_it_holds(world):
-    holder = await world.start("holder", opener(validator=lambda value: value == "paid"))
-    writer = await world.start("writer", opener(), contact_nodes=[holder.name])
-    await asyncio.sleep(5)
-    forget_file_checks(writer, holder)
-    assert await write_and_flush(writer, {1: "paid"}) is None
-    assert await write_and_flush(writer, {2: "lost"}) == "refused"
-    assert dict(orders(holder)) == {1: "paid"}
-    holder.block(8)
-    assert await write_and_flush(writer, {2: "paid"}, 5) == "timeout"
 
 
 @story

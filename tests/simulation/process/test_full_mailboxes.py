@@ -5,7 +5,6 @@ import asyncio
 import pytest
 
 from barrel_p2p import CallTimeout, GenServer, Refused, call, cast, entity, receive, register, send, spawn
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.process import bounded
 from barrel_p2p.process.backpressure import waits
 from harness.internals import kernel_of, runtime_of
@@ -13,7 +12,7 @@ from harness.logs import logged
 from harness.stories import story
 
 KEYS = range(20)
-anywhere = pytest.mark.parametrize("place", ["local", "remote", "old"])
+anywhere = pytest.mark.parametrize("place", ["local", "remote", "erlang"])
 
 
 class Log(GenServer):
@@ -55,8 +54,8 @@ async def setting(world, place, server=Log):
     names = [entity("log", key) for key in KEYS if host.node.entities.owner("log", key) == host.name]
     sender = host if place == "local" else other
     await sender.run(call, names[0], "items", 30)
-    if place == "old":
-        kernel_of(host.node).channel(other.name).lacks |= {Feature.MAILBOXES}
+    if place == "erlang":
+        kernel_of(host.node).channel(other.name).is_python = False
     return host, sender, names[0], names[1:]
 
 
@@ -124,12 +123,12 @@ async def test_a_flood_to_a_stuck_entity_is_held_or_reported(world, place, monke
     host, sender, name, neighbours = await setting(world, place)
     await sender.run(spawn, flood)
     await asyncio.sleep(20)
-    assert len(mailbox_of(host)) < (120 if place == "old" else 10)
+    assert len(mailbox_of(host)) < (120 if place == "erlang" else 10)
     assert await sender.run(call, neighbours[0], ("add", 7)) == [7]
     await asyncio.sleep(120)
     items = await sender.run(call, name, "items")
     assert items == list(range(len(items)))
-    assert bool(logged(world, "a message is lost")) == (len(items) < 300) == (place == "old")
+    assert bool(logged(world, "a message is lost")) == (len(items) < 300) == (place == "erlang")
 
 
 @pytest.mark.slow

@@ -20,7 +20,6 @@ from barrel_p2p.cluster.reminders.begun import BegunReminders
 from barrel_p2p.cluster.reminders.file import FILE, REMINDER_FORMAT, ReminderFile
 from barrel_p2p.cluster.reminders.kinds import check, token
 from barrel_p2p.disk.pending import PendingWrite
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import ConfigError, MessageTooLarge, StoreError
 from barrel_p2p.membership.service import Membership
@@ -301,7 +300,7 @@ class Copy(NodeService):
     def neighbour_up(self, peer: Atom) -> None:
         """An Erlang node doesn't write for a client, which then needs a copy of its own."""
         channel = self.context.channel(peer)
-        if channel is not None and not channel.understands(Feature.REMINDER_WRITES):
+        if channel is not None and not channel.is_python:
             self.replicate()
 
     def _confirm_soon(self) -> None:

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 from barrel_p2p.cluster.placement.rendezvous import partition
 from barrel_p2p.cluster.reminders.kinds import is_value
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import BarrelError, StoreError
 from barrel_p2p.membership.service import Membership
@@ -77,7 +76,7 @@ class Relay:
         if context.channel(member) is None:
             await context.ping(member, ANSWER_S)  # dials
         channel = context.channel(member)
-        if channel is None or not channel.understands(Feature.REMINDER_WRITES):
+        if channel is None or not channel.is_python:
             return None
         end = context.now() + ANSWER_S
         with contextlib.suppress(BarrelError), self._paths.waiting_for(member):

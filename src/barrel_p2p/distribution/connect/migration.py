@@ -16,7 +16,6 @@ from weakref import WeakKeyDictionary
 
 from msgspec import Struct
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.carrier import Carrier
 from barrel_p2p.distribution.connect.connections import Connections, PeerListener
@@ -177,7 +176,7 @@ class Migration:
 
     async def _ask(self, channel: Channel, timeout: float) -> None:
         peer = channel.name
-        if not channel.understands(Feature.MIGRATION):
+        if not channel.is_python:
             raise NotDialer(
                 f"only {peer} can move this connection, because it made it. It can't be asked to, since it is not "
                 "a node of this library"

@@ -10,7 +10,6 @@ from typing import Any, Final
 
 import msgspec
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
@@ -131,7 +130,7 @@ class Exchange(PeerListener):
                 set_result(answer, _lost(peer, f"{peer} has lost its lease, and its connection doesn't answer"))
 
     def peer_up(self, channel: Channel) -> None:
-        if not channel.understands(Feature.STATE_ADMIN):
+        if not channel.is_python:
             for answer in self._asked.to(channel.name).values():
                 set_result(answer, Refused(f"{channel.name} is an Erlang node, and has no saved states: ask a host"))
 

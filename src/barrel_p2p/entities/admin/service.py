@@ -9,7 +9,6 @@ from typing import Final
 
 from msgspec import structs
 
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.entities.admin import processes, records, wire
@@ -105,7 +104,7 @@ class StateAdmin(NodeService):
     def takes_pages(self, node: Atom) -> bool:
         """Whether a node is known to understand a ``PageRequest`` and a ``NodeRequest``. That needs a connection."""
         channel = self.context.find_channel(node)
-        return node == self.context.name or (channel is not None and channel.understands(Feature.BACKUPS))
+        return node == self.context.name or (channel is not None and channel.is_python)
 
     async def init(self, through: str | None) -> bool:
         """A client has no lasting disk, so it asks a member."""

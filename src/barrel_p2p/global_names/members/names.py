@@ -210,9 +210,9 @@ class MemberNames(PeerListener):
 
     def peer_up(self, channel: Channel) -> None:
         """Erlang neighbours can't bring the table, so a node that has such neighbours asks other members too."""
-        if channel.understands(Feature.GLOBAL_NAMES) and self._nodes.alive(channel.name):
+        if channel.is_python and self._nodes.alive(channel.name):
             neighbours = filter(None, map(self._context.channel, self._replication.neighbours))
-            if not all(neighbour.understands(Feature.GLOBAL_NAMES) for neighbour in neighbours):
+            if not all(neighbour.is_python for neighbour in neighbours):
                 self._requests.start(self._table.replica.pull(channel.name))
 
     # --- changes ------------------------------------------------------------------------------------------------------

@@ -53,7 +53,7 @@ class _Request(Struct, frozen=True):
 class Requests(PeerListener):
     """``serve(request)`` returns the reply to a peer, or a coroutine for it. The reply None stands for a failure.
 
-    The messages go to the name of ``feature``, and a peer without that feature fails each request.
+    The messages go to the name of ``feature``, and an Erlang node fails each request.
     """
 
     def __init__(
@@ -62,7 +62,6 @@ class Requests(PeerListener):
         self._context = context
         self._membership = membership
         self._serve = serve
-        self._feature = feature
         self._name = Atom(feature.value)
         self._waiting = PendingRequests[Atom, _Request](context.creation << 32)  # no reply to an earlier run matches
         self._tasks = Tasks(context.runtime.loop)
@@ -148,8 +147,8 @@ class Requests(PeerListener):
         await cancel_and_wait(*self._tasks)
 
     def peer_up(self, channel: Channel) -> None:
-        if not channel.understands(self._feature):
-            self._end(channel.name)  # it runs Erlang, or an earlier release
+        if not channel.is_python:
+            self._end(channel.name)
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
         self._end(channel.name)
