@@ -22,11 +22,15 @@ FILES = (
     "cluster/distribution/test_rpc_order.py",
     "cluster/distribution/test_second_cookie.py",
     "cluster/entities/test_entities.py",
+    "cluster/entities/test_external_ids.py",
     "cluster/entities/test_reminders.py",
     "cluster/global_names/test_global.py",
     "cluster/groups/test_groups.py",
+    "cluster/maps/test_client_writes.py",
     "cluster/maps/test_maps.py",
     "cluster/maps/test_maps_kept.py",
+    "cluster/node/test_deep_keys.py",
+    "cluster/node/test_deleted_files.py",
     "cluster/node/test_thread_reads.py",
     "cluster/node/test_turns.py",
     "cluster/process/test_call_order.py",
@@ -42,6 +46,7 @@ FILES = (
     "cluster/streams/test_own_node.py",
     "cluster/streams/test_ports.py",
     "cluster/streams/test_streams.py",
+    "cluster/test_first_errors.py",
     "cluster/test_restarted_init.py",
     "cluster/test_returned_exports.py",
     "guarantees/test_deposed_leaders.py",
@@ -54,16 +59,23 @@ FILES = (
     "simulation/cluster/test_locks.py",
     "simulation/cluster/test_quorum_warnings.py",
     "simulation/entities/test_call_meaning.py",
+    "simulation/entities/test_class_options.py",
+    "simulation/entities/test_concurrent_reminders.py",
     "simulation/entities/test_drain.py",
     "simulation/entities/test_entity_examples.py",
+    "simulation/entities/test_kept_states.py",
     "simulation/entities/test_methods.py",
     "simulation/entities/test_moving_entities.py",
+    "simulation/entities/test_reminder_advice.py",
     "simulation/entities/test_stop_reply.py",
     "simulation/global_names/test_resolve_functions.py",
+    "simulation/global_names/test_turns.py",
     "simulation/global_names/test_user_locks.py",
     "simulation/maps/test_class_versions.py",
     "simulation/maps/test_flush.py",
+    "simulation/membership/test_attachment.py",
     "simulation/membership/test_goodbyes.py",
+    "simulation/node/test_beginnings_and_ends.py",
     "simulation/node/test_last_messages.py",
     "simulation/node/test_readiness.py",
     "simulation/node/test_watch_stories.py",
@@ -92,24 +104,23 @@ FILES = (
     "simulation/process/test_short_calls_first.py",
     "simulation/process/test_spans.py",
     "simulation/process/test_typed_casts.py",
+    "simulation/process/test_whole_values.py",
     "simulation/pubsub/test_pubsub.py",
     "simulation/storage/test_saved_states.py",
+    "simulation/storage/test_two_clusters.py",
     "unit/process/test_gen_server.py",
     "unit/process/test_methods.py",
     "unit/process/test_supervisor.py",
     "unit/term/test_containers.py",
     "unit/term/test_what_travels.py",
 )
-#: These are no programs. They read the library's source, count its function calls, or count the replies in a record.
+#: These are no programs. They read the library's source, or count its function calls.
 READ_INTERNALS = (
     "cluster/node/test_thread_reads.py::test_each_method_for_any_thread_has_a_row",
     "guarantees/test_watches.py::test_the_watches_of_a_group_list_its_members_once",
-    "simulation/atomic/test_atomic_calls.py::test_a_key_remembers_its_last_outside_ids_and_makes_a_rush_wait",
-    "simulation/atomic/test_atomic_calls.py::test_a_caller_keeps_its_reply_when_another_one_with_its_id_is_done",
-    "simulation/atomic/test_atomic_rules.py::test_the_work_for_a_call_does_not_grow_with_the_ids_of_its_key",
 )
-#: It implements the internal interface between a runtime and its network, so it must match today's code.
-NETWORK = "tests/harness/process/processes.py"
+#: These helpers use the internals of a runtime's network and of a key's replies. So they must match today's code.
+HELPERS = ("tests/harness/process/processes.py", "tests/harness/storage/records.py")
 
 
 if __name__ == "__main__":
@@ -120,5 +131,6 @@ if __name__ == "__main__":
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *files, *excluded, *sys.argv[1:]]
     with tempfile.TemporaryDirectory() as tree:
         shutil.copytree(built(COMMITS[-1]).tree, tree, dirs_exist_ok=True)
-        shutil.copy(ROOT / NETWORK, f"{tree}/{NETWORK}")
+        for file in HELPERS:
+            shutil.copy(ROOT / file, f"{tree}/{file}")
         sys.exit(subprocess.call(command, cwd=tree, env=os.environ | {"XDG_DATA_HOME": f"{tree}/home"}))

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -14,6 +16,7 @@ from upgrade.releases import Release
 
 SCRIPTS = Path(__file__).parent / "scripts"
 COOKIE = "one cookie for all versions"
+OPS = "ops@127.0.0.1"  # the name of each command
 PATIENCE = 120.0  # seconds; the programs give up earlier, and say what they waited for
 
 
@@ -54,6 +57,15 @@ class Program(Command):
         lines = self.log.read_text().splitlines()
         serious = [line for line in lines if line.startswith(("WARNING", "ERROR", "CRITICAL"))]
         return [line for line in serious if BLOCKED_LOOP not in line]
+
+
+def barrel(release: Release, directory: Path, *words: str | Path, status: int = 0) -> str:
+    """Run a command of a release, and return all that it has printed."""
+    environ = os.environ | {"BARREL_COOKIE": COOKIE, "XDG_DATA_HOME": str(directory)}
+    line = [release.python, "-m", "barrel_p2p.cli", *words, "--as", OPS]
+    done = subprocess.run(line, cwd=directory, env=environ, capture_output=True, text=True, timeout=PATIENCE)
+    assert done.returncode == status, done.stderr
+    return done.stdout + done.stderr
 
 
 def addresses(names: list[str]) -> dict[str, tuple[str, int]]:

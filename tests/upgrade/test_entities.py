@@ -45,9 +45,12 @@ class Hosts:
         self.running[name] = program
         return program
 
-    def add(self, release, *names):
+    def add(self, release, *names, inits=False):
         """They register the kind after they have joined, because a lone host of 0.1.0 starts entities anew."""
         programs = [self.start(release, name) for name in names]
+        if inits:
+            programs[0].ask("meet", list(self.running))
+            programs[0].ask("init")
         for command in (("meet", list(self.running)), ("host", self.kind), ("see_hosts", list(self.running))):
             for program in programs:
                 program.ask(*command)
@@ -104,7 +107,7 @@ def test_a_cluster_of_several_machines_is_upgraded_without_init(way, tmp_path, l
         names = [f"shop@{machine.address}" for machine in machines]
         hosts = Hosts(tmp_path, stack, machines)
         hosts.options = {"contact_nodes": names, "cookie": None, "cluster_secret": "s" * 40}
-        hosts.add(last_release, *names)
+        hosts.add(last_release, *names, inits=True)
         if way == "stopped":
             hosts.rest_all()
             for name in names:

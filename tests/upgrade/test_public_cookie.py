@@ -1,15 +1,15 @@
-"""A cluster of the last release without any secret moves to one, node by node, and no call fails."""
+"""A cluster without a secret of its own is upgraded node by node, and no call fails."""
 
 from contextlib import ExitStack
 
 import pytest
 
-from barrel_p2p.auth.user_secret import user_directory
 from harness.net.switch import Switch
-from upgrade.releases import TODAY
+from upgrade.releases import TODAY, V0_12_0, built
 from upgrade.running import Program, addresses
 
 SECRET = "the-secret-to-which-the-cluster-moves"
+PUBLIC_COOKIE = "barrel_p2p"
 
 
 class Cluster(ExitStack):
@@ -31,13 +31,20 @@ class Cluster(ExitStack):
             assert program.ask("reach", nodes) == [], program
 
 
-def test_on_one_machine_the_upgrade_alone_suffices(tmp_path, last_release):
+def test_on_one_machine_both_releases_find_the_secret_of_the_user(tmp_path, last_release):
     peers = addresses([f"{name}@127.0.0.1" for name in ("ann", "ben", "cem")])
     with Cluster(tmp_path, peers, {}) as cluster:
-        for release in (last_release, TODAY):
+        for release in (last_release, TODAY, last_release):
+            for name in (*peers, "client"):
+                cluster.restart(release, name)
+
+
+def test_on_one_machine_a_stopped_cluster_of_0_12_0_needs_no_secret(tmp_path):
+    peers = addresses([f"{name}@127.0.0.1" for name in ("ann", "ben", "cem")])
+    for release in (built(V0_12_0), TODAY):
+        with Cluster(tmp_path, peers, {}) as cluster:
             for name in peers:
                 cluster.restart(release, name)
-        assert_strangers_stay_out(cluster, last_release)
 
 
 @pytest.mark.parametrize("network", ["loopback", "namespaces"])
@@ -52,33 +59,14 @@ def test_the_steps_of_the_manual_also_suit_clients_and_nodes_that_have_never_met
         cluster = stack.enter_context(Cluster(tmp_path, peers, insides))
         first, *others, newcomer = peers
         for name in (first, *others, "client"):
-            cluster.restart(last_release, name)
-        both = {"cluster_secret": SECRET, "cookie": "barrel_p2p", "trust_mode": "tofu"}
+            cluster.restart(last_release, name, cookie=PUBLIC_COOKIE)
+        both = {"cluster_secret": SECRET, "cookie": PUBLIC_COOKIE, "trust_mode": "tofu"}
         cluster.restart(TODAY, first, **both)
-        cluster.restart(last_release, newcomer)
+        cluster.restart(last_release, newcomer, cookie=PUBLIC_COOKIE)
         for name in (*others, newcomer):
             cluster.restart(TODAY, name, **both)
         for name in ("client", *peers):
             cluster.restart(TODAY, name, cluster_secret=SECRET)
         assert [cluster.running[name].ask("pins") for name in peers] == [[]] * len(peers)
-        assert_strangers_stay_out(cluster, last_release)
-
-
-@pytest.mark.parametrize("has_secret", [False, True])
-def test_a_node_goes_back_with_the_secret_that_it_got(has_secret, tmp_path, last_release):
-    ann, ben, cem = peers = addresses([f"{name}@127.0.0.1" for name in ("ann", "ben", "cem")])
-    upgraded, back = {}, {"cluster_secret_file": str(user_directory() / "cluster-secret")}
-    if has_secret:
-        back = {"cluster_secret": SECRET, "cookie": "barrel_p2p"}
-        upgraded = {**back, "trust_mode": "tofu"}
-    with Cluster(tmp_path, peers, {}) as cluster:
-        for name in (ann, ben, cem):
-            cluster.restart(last_release, name)
-        for release, options in ((TODAY, upgraded), (last_release, back)):
-            for name in (ann, ben):
-                cluster.restart(release, name, **options)
-
-
-def assert_strangers_stay_out(cluster, release):
-    with pytest.raises(AssertionError, match="NotConnected"):
-        cluster.restart(release, "client")
+        with pytest.raises(AssertionError, match="NotConnected"):
+            cluster.restart(last_release, "client", cookie=PUBLIC_COOKIE)

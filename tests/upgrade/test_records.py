@@ -8,7 +8,7 @@ import pytest
 
 from harness.storage.postgres import Postgres
 from harness.waiting import block_until
-from upgrade.releases import COMMITS, TODAY, V0_2_0, built
+from upgrade.releases import COMMITS, TODAY, V0_2_0, V0_12_0, built
 from upgrade.running import Program, addresses
 
 pytestmark = pytest.mark.timeout(600)
@@ -62,17 +62,27 @@ def test_atomic_calls_and_their_reminders_take_effect_once_in_a_rolling_upgrade(
     assert hosts[BERLIN].ask("accounts") == [[sorted(["first", *done]), sorted(done), ["first"]]] * len(replies)
 
 
-def test_retries_pass_between_two_releases_and_so_do_the_nested_calls_of_the_old_one(start, last_release):
+def test_retries_pass_between_two_releases(start, last_release):
     old, new = hosts = start(last_release, "bank.py", BERLIN), start(TODAY, "bank.py", LISBON)
     for host in hosts:
         host.ask("host_tills")
     block_until(lambda: all(host.ask("owners_of_tills") == NAMES for host in hosts), 60)
-    assert old.ask("pay_all", "first", BERLIN) == new.ask("pay_all", "first", BERLIN)
-    assert new.ask("pay_all", "second", BERLIN) == old.ask("pay_all", "second", BERLIN)
-    assert new.ask("add", "third") == old.ask("add", "third") == [17] * 8
+    assert old.ask("add", "first") == new.ask("add", "first") == [1] * 8
+    assert new.ask("add", "second") == old.ask("add", "second") == [2] * 8
     new.terminate()  # The earlier release now answers from the records of today's.
-    assert old.ask("add", "third") == [17] * 8
-    assert old.ask("add", None) == [18] * 8
+    assert old.ask("add", "second") == [2] * 8
+    assert old.ask("add", None) == [3] * 8
+
+
+def test_the_replies_and_holds_of_nested_calls_of_0_12_0_open(start):
+    old = start(built(V0_12_0), "bank.py", "shop@127.0.0.1")
+    old.ask("host_tills")
+    replies = old.ask("pay_all", "first")
+    old.kill()
+    new = start(TODAY, "bank.py", "shop@127.0.0.1")
+    new.ask("host_tills")
+    assert new.ask("pay_all", "first") == replies
+    assert new.ask("add", None) == [len(replies) + 1] * 8
 
 
 @pytest.mark.parametrize("commit", COMMITS[3:])

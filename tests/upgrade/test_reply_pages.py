@@ -1,4 +1,4 @@
-"""Hosts write pages of replies only once all of them can read these. The last release then refuses such a key."""
+"""Each release finds the replies in the pages of the other one, and writes pages beside it."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ from upgrade.running import Program, addresses
 pytestmark = pytest.mark.timeout(600)
 
 NAMES = [BERLIN, LISBON] = ["till-berlin@127.0.0.1", "till-lisbon@127.0.0.1"]
+IDS = 300  # They fill several pages.
 
 
-def test_pages_begin_after_the_last_host_is_upgraded(last_release, tmp_path):
+def test_pages_pass_between_the_releases(last_release, tmp_path):
     peers, hosts = addresses(NAMES), {}
 
     def run(release, *names):
@@ -29,20 +30,11 @@ def test_pages_begin_after_the_last_host_is_upgraded(last_release, tmp_path):
 
     with ExitStack() as stack:
         run(last_release, BERLIN, LISBON)
-        run(TODAY, BERLIN)
         key = hosts[LISBON].ask("key_on", BERLIN)
-        counts = hosts[LISBON].ask("pay", "till", key, 0, 300)
-        run(last_release, BERLIN)  # It can still go back.
-        assert hosts[LISBON].ask("pay", "till", key, 100, 110) == counts[100:110]
-
-        run(TODAY, BERLIN)
+        for turn, release in enumerate([TODAY, last_release, TODAY], 1):
+            hosts[LISBON].ask("key_on", BERLIN)
+            counts = hosts[LISBON].ask("pay", key, turn * IDS)
+            assert counts == list(range(1, turn * IDS + 1))
+            run(release, BERLIN)
         run(TODAY, LISBON)
-        counts += hosts[LISBON].ask("pay", "till", key, 300, 700)
-        hosts[LISBON].ask("pay", "receipts", key, 0, 100)
-        assert hosts[BERLIN].ask("pay", "till", key, 100, 700) == counts[100:]
-
-        run(last_release, BERLIN, LISBON)
-        for kind in "till", "receipts":
-            assert "can't be rebuilt, and stays as it is" in hosts[BERLIN].ask("error_of", kind, key)
-        run(TODAY, BERLIN, LISBON)
-        assert hosts[BERLIN].ask("pay", "till", key, 100, 110) == counts[100:110]
+        assert hosts[BERLIN].ask("pay", key, len(counts)) == counts

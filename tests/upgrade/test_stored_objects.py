@@ -3,7 +3,7 @@
 import subprocess
 import time
 
-from upgrade.releases import TODAY
+from upgrade.releases import TODAY, V0_12_0, built
 from upgrade.running import PATIENCE, Program
 
 PROGRAM = """
@@ -36,12 +36,12 @@ def test_the_last_release_gets_back_a_field_that_today_has_kept(last_release):
     assert run(last_release, "tier: str = 'free'", "decode(data)", kept) == "Account(visits=1, tier='paid')"
 
 
-def test_objects_of_an_unregistered_class_stay_stored_and_open_with_the_line_of_the_error(last_release, tmp_path):
+def test_objects_of_an_unregistered_class_stay_stored_and_open_with_the_line_of_the_error(tmp_path):
     def start(release):
         return Program(release, "prices.py", tmp_path, "shop@127.0.0.1")
 
     line = "@barrel_p2p.sendable('prices:Price')"
-    with start(last_release) as shop:
+    with start(built(V0_12_0)) as shop:
         shop.ask("fill")
         shop.terminate()
 

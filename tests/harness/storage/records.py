@@ -1,8 +1,8 @@
 """Reads the stored records of entities on a simulated host."""
 
-from barrel_p2p.entities.atomic import replies
+from barrel_p2p.entities.atomic.host import AtomicMethods
+from barrel_p2p.entities.atomic.replies import Replies
 from barrel_p2p.entities.keys import Key
-from barrel_p2p.entities.record.layout import Layout
 from barrel_p2p.entities.record.record import decode
 
 
@@ -19,6 +19,14 @@ async def count_held(host, server, key):
 
 
 def remember_only(monkeypatch, count):
-    """Hosts write no pages, as beside one that can't read them. Only a pin or a hold then outlasts ``count`` ids."""
-    monkeypatch.setattr(Layout, "settings", lambda self, settings=Layout.settings: {"layout": settings(self)["layout"]})
-    monkeypatch.setattr(replies, "MAX_EXTERNAL", count)
+    """A reply expires after ``count`` further ids, as if a day had passed. Only a pin or a hold outlasts them."""
+    make_room = AtomicMethods._make_room
+
+    async def make_room_and_expire(self, entity, state, call, header):
+        refusal = await make_room(self, entity, state, call, header)
+        while refusal is None and header.is_external and len(state.replies._recent) >= count:
+            state.replies._evict(next(iter(state.replies._recent)))
+        return refusal
+
+    monkeypatch.setattr(AtomicMethods, "_make_room", make_room_and_expire)
+    monkeypatch.setattr(Replies, "fills_page", lambda self: False)

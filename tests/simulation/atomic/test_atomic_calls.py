@@ -223,19 +223,14 @@ async def test_the_record_of_a_hot_key_follows_its_callers_and_not_their_calls(w
 
 
 @story
-async def test_a_key_without_pages_remembers_its_last_outside_ids_and_makes_a_rush_wait(world, monkeypatch):
-    remember_only(monkeypatch, 5)
+async def test_a_rush_waits_for_room(world, monkeypatch):
     monkeypatch.setattr(replies, "MAX_PINNED", 8)
     (host,) = await bank(world, size=1)
-    for number in range(20):
-        await host.run(Account.ref("ann", timeout=5, request_id=number).add, 1)
-    assert len((await record_of(host, "ann")).replies) == 5
-    assert await host.run(Account.ref("ann", request_id=15).add, 1) == Receipt(16)
 
     async def rush():
         return await asyncio.gather(*(Account.ref("ann", timeout=60).add(1) for _ in range(50)))
 
-    assert sorted(receipt.balance for receipt in await host.run(rush)) == list(range(21, 71))
+    assert sorted(receipt.balance for receipt in await host.run(rush)) == list(range(1, 51))
 
 
 @story
@@ -394,26 +389,6 @@ async def test_a_full_record_keeps_its_replies_on_a_host_whose_clock_is_ahead(wo
     await other.run(Account.ref("ann", timeout=200).add, 10)
     await adding
     assert await caller.run(Account.ref("ann").read) == 14
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("others", ["many", "large"])
-@story
-async def test_pinned_replies_take_no_room_from_the_last_outside_ids(world, monkeypatch, others):
-    remember_only(monkeypatch, 3)
-    monkeypatch.setattr(replies, "MAX_BYTES", 1000)
-    gone, host, _ = await bank(world)
-    if others == "many":
-        await asyncio.gather(*(gone.run(Account.ref("ann", request_id=number).add, 0) for number in range(5)))
-    else:
-        await gone.run(Account.ref("ann").statement, 600)
-        await host.run(Account.ref("ann", request_id="statement").statement, 500)
-    for request_id in "first", "second", "first":
-        await host.run(Account.ref("ann", request_id=request_id).add, 1)
-    assert await host.run(Account.ref("ann").read) == 2
-    if others == "large":
-        with pytest.raises(Refused, match="other arguments"):
-            await host.run(Account.ref("ann", request_id="statement").statement, 1)
 
 
 @pytest.mark.parametrize("how", ["raise", "refuse"])

@@ -281,12 +281,12 @@ async def run_bank(world):
 
 
 @pytest.mark.parametrize("seed", seeds(2, first=1))
-@pytest.mark.parametrize("has_pages", [True, False], ids=["with pages", "beside an older host"])
+@pytest.mark.parametrize("has_pages", [True, False], ids=["with pages", "with ids that expire at once"])
 def test_every_transfer_ends_the_money_is_exact_and_no_reply_stays_held(seed, has_pages, monkeypatch, tmp_path):
     world = World(seed)
     if has_pages:
         monkeypatch.setattr(replies, "MAX_SETTLED", 1)
     else:
-        remember_only(monkeypatch, 1)  # as if hundreds of other calls came between any two
+        remember_only(monkeypatch, 1)
     monkeypatch.setattr(Account, "bank", Bank(world, tmp_path))
     world.play(run_bank, limit=9 * DAY + 3600)

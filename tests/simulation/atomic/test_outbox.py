@@ -76,7 +76,7 @@ class Job(Entity):
 
 @pytest.fixture(autouse=True)
 def events(monkeypatch):
-    remember_only(monkeypatch, 1)  # as if hundreds of other calls came between any two
+    remember_only(monkeypatch, 1)
     monkeypatch.setattr(Ledger, "events", [])
     return Ledger.events
 

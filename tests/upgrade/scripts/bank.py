@@ -89,9 +89,8 @@ class Bank:
     async def owners_of_tills(self):
         return sorted({str(self.node.entities.owner(Till, key)) for key in KEYS})
 
-    async def pay_all(self, request_id, host):
-        payers = [key for key in range(200) if self.node.entities.owner(Till, key) == host][:8]
-        return [await Till.ref(key, timeout=PATIENCE, request_id=request_id).pay_all() for key in payers]
+    async def pay_all(self, request_id):
+        return [await Till.ref(key, timeout=PATIENCE, request_id=request_id).pay_all() for key in range(8)]
 
     async def add(self, request_id):
         return [await Till.ref(key, timeout=PATIENCE, request_id=request_id).add(1, "") for key in KEYS]

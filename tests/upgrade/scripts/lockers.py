@@ -1,4 +1,4 @@
-"""A host of entities with reminders, which backs up and restores through any host."""
+"""A host of entities with reminders."""
 
 import asyncio
 
@@ -41,9 +41,6 @@ class Station:
 
     async def items(self, count):
         return await asyncio.gather(*(Locker.ref(key, timeout=PATIENCE).get() for key in range(count)))
-
-    async def back_up(self, file):
-        return await self.node.entities.backup(Locker, file)
 
 
 if __name__ == "__main__":

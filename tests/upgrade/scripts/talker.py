@@ -26,6 +26,9 @@ class Talker:
     async def meet(self, names):
         await until(lambda: set(self.node.placement.members()) >= set(names), "all nodes are members")
 
+    async def init(self):
+        await self.node.entities.init()
+
     async def host(self, options):
         self.node.entities.register(KIND, Conversation, **options)
 

@@ -1,7 +1,4 @@
-"""Copies the states and reminders of a kind between its store and a file, by pages.
-
-A host of 0.12.0 lacks the requests for pages, and is asked for each key.
-"""
+"""Copies the states and reminders of a kind between its store and a file, by pages."""
 
 from __future__ import annotations
 
@@ -13,15 +10,14 @@ from typing import IO, Final
 from barrel_p2p.entities.admin import failover, files, wire
 from barrel_p2p.entities.admin.backup_file import Reader, Writer, is_backup_of
 from barrel_p2p.entities.admin.files import OpenFile, Place
-from barrel_p2p.entities.admin.records import is_skipped
 from barrel_p2p.entities.admin.reports import Restored
-from barrel_p2p.entities.admin.service import AT_ONCE, StateAdmin
+from barrel_p2p.entities.admin.service import StateAdmin
 from barrel_p2p.entities.admin.together import together
 from barrel_p2p.entities.admin.wire import Entry
 from barrel_p2p.entities.keys import describe
 from barrel_p2p.entities.record import pages
-from barrel_p2p.entities.record.record import Record, Reminder, decode, has_pages
-from barrel_p2p.errors import DecodeError, Refused
+from barrel_p2p.entities.record.record import Record, Reminder, decode
+from barrel_p2p.errors import DecodeError
 from barrel_p2p.support.slices import batched
 from barrel_p2p.term.types import Atom
 
@@ -61,19 +57,11 @@ async def batches(
     admin: StateAdmin, kind: str, host: Atom, *, whole: bool = False
 ) -> AsyncGenerator[Iterable[Entry], None]:
     """Yield all rows with their states, or their ``whole`` records. Reading takes no key, so processes go on."""
-    await admin.ask(kind, host, wire.Hosts())  # This connects, which tells the release of the host.
-    if admin.takes_pages(host):
-        cursor = None
-        while cursor != 0:
-            page = await admin.ask(kind, host, wire.Scan(cursor or 0, whole))
-            cursor = page.cursor
-            yield page.entries
-        return
-    async with aclosing(admin.pages(kind, host, whole=True)) as listed:
-        async for page in listed:
-            for rows in batched(page.rows, AT_ONCE):
-                results = await together(admin.ask(kind, host, wire.Read(row, whole)) for row in rows)
-                yield [(row, result.state) for row, result in zip(rows, results, strict=True) if result.state]
+    cursor = None
+    while cursor != 0:
+        page = await admin.ask(kind, host, wire.Scan(cursor or 0, whole))
+        cursor = page.cursor
+        yield page.entries
 
 
 async def back_up(admin: StateAdmin, kind: str, target: Place, through: str | None, *, overwrite: bool) -> int:
@@ -147,13 +135,11 @@ class KindRestore:
         self._reader = reader
         self._overwrite = overwrite
         self.kind = reader.kind
-        self._takes_pages = False
         self._states = 0  # of the backup
         self._held = 0  # The number of records with reminders.
 
     async def store(self, seen: Observer) -> Restored:
         await self._ask(wire.Hosts())  # A wrong host is an error even if the backup is empty.
-        self._takes_pages = self._admin.takes_pages(self._host)
         done = skipped = 0
         async for entries in self._chunks(self._held_entries()):
             await together(map(self._store_page, paged(entry for entry in entries if pages.is_page(entry[0]))))
@@ -173,10 +159,7 @@ class KindRestore:
         done = 0
         held = ((row, b"") for row, record, _ in self._records() if record is not None and record.reminders)
         async for entries in self._chunks(held):
-            if self._takes_pages:
-                await together(self._ask(wire.ReleaseAll(tuple(row for row, _ in page))) for page in paged(entries))
-            else:
-                await together(self._ask(wire.Release(row)) for row, _ in entries)
+            await together(self._ask(wire.ReleaseAll(tuple(row for row, _ in page))) for page in paged(entries))
             done += len(entries)
             seen.advanced(done, self._held)
 
@@ -206,16 +189,7 @@ class KindRestore:
             yield row, _with(decode(b""), reminders), b""
 
     async def _store_page(self, entries: tuple[Entry, ...]) -> wire.Result:
-        if self._takes_pages:
-            return await self._ask(wire.RestoreAll(entries, self._overwrite))
-        if any(pages.is_page(row) or has_pages(data) for row, data in entries):
-            raise Refused(f"{self._host} runs 0.12.0, which can't keep the replies of this backup: upgrade it first")
-        saved = {row: decode(data) for row, data in entries}
-        results = await together(self._ask(wire.Replace(row, data, self._overwrite)) for row, data in entries)
-        kept = [row for (row, _), result in zip(entries, results, strict=True) if result.found and not self._overwrite]
-        found = await together(self._ask(wire.Read(row)) for row in kept)
-        rows = tuple(row for row, old in zip(kept, found, strict=True) if is_skipped(saved[row], old.state))
-        return wire.Result(count=sum(bool(saved[row].state) for row in kept), rows=rows)
+        return await self._ask(wire.RestoreAll(entries, self._overwrite))
 
     async def _ask(self, request: wire.Request) -> wire.Result:
         return await self._admin.ask(self.kind, self._host, request)

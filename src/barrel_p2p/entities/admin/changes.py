@@ -33,7 +33,6 @@ class Changes:
 
     Args:
         ask: Sends a request for this kind to a host, which may be this one.
-        takes_pages: Whether a host is known to understand a ``PageRequest``.
     """
 
     def __init__(
@@ -41,14 +40,12 @@ class Changes:
         host: HostDriver,
         entities: EntitiesService,
         ask: Callable[[Atom, wire.Request], Awaitable[wire.Result]],
-        takes_pages: Callable[[Atom], bool],
     ) -> None:
         self._context = host.context
         self._host = host
         self._states = host.states
         self._entities = entities
         self._ask = ask
-        self._takes_pages = takes_pages
 
     # --- restoring and deleting ---------------------------------------------------------------------------------------
 
@@ -88,25 +85,15 @@ class Changes:
 
     async def _restore_page(self, row: bytes, data: bytes) -> None:
         states = self._states
-        self._require_pages()
         await states.layout.require_records()
         await pages.restore(states.checked_store(), states.kind, row, data, self._context.calendar.wall_ms())
 
     async def _admitted(self, data: bytes) -> Record:
         """Decode a record of a backup, and prepare the kind for it."""
         record = decode(data)
-        if record.chains:
-            self._require_pages()
         if record.state != data:
             await self._states.layout.require_records()
         return record
-
-    def _require_pages(self) -> None:
-        if not self._states.layout.may_have_pages:
-            raise Refused(
-                f"the backup of {self._states.kind!r} has replies that 0.12.0 can't keep, and a host runs that release "
-                "or is not known yet. Restore it again when all hosts are upgraded and ready"
-            )
 
     def _change(self, changes: Mapping[bytes, Change], *, overwrites: bool) -> AsyncGenerator[tuple[bytes, Record]]:
         hosts = partial(self._entities.table.living, self._host.kind)
@@ -115,13 +102,7 @@ class Changes:
     # --- ending processes ---------------------------------------------------------------------------------------------
 
     async def _evict_on(self, peer: Atom, request: wire.EvictAll) -> Collection[bytes]:
-        if self._takes_pages(peer):
-            return (await self._ask(peer, request)).rows
-        saving = []
-        for rows in batched(request.rows, AT_ONCE):
-            results = await together(self._ask(peer, wire.Evict(row)) for row in rows)
-            saving += [row for row, result in zip(rows, results, strict=True) if result.found]
-        return saving
+        return (await self._ask(peer, request)).rows
 
     async def evict(self, rows: Sequence[bytes], timed: Sequence[bytes]) -> tuple[bytes, ...]:
         """End the processes of some keys on this host. Return the keys that may have begun to save."""
@@ -151,11 +132,7 @@ class Changes:
     async def _release_on(self, owner: Atom | None, rows: list[bytes]) -> None:
         if owner is not None and self._context.channel(owner) is not None:
             with suppress(Refused):  # The owner may not know yet that this node is a host.
-                if self._takes_pages(owner):
-                    await self._ask(owner, wire.ReleaseAll(tuple(rows), is_passed_on=True))
-                    return
-                for some in batched(rows, AT_ONCE):
-                    await together(self._ask(owner, wire.Release(row, is_passed_on=True)) for row in some)
+                await self._ask(owner, wire.ReleaseAll(tuple(rows), is_passed_on=True))
                 return
         for some in batched(rows, AT_ONCE):
             await together(map(self._release_here, some))

@@ -20,7 +20,7 @@ from barrel_p2p.entities.admin.forgetting import RosterAdmin
 from barrel_p2p.entities.admin.listings import Listings
 from barrel_p2p.entities.admin.reports import EntityHost
 from barrel_p2p.entities.hosts.initialization import Initialization
-from barrel_p2p.entities.record.record import decode, has_pages
+from barrel_p2p.entities.record.record import decode
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.errors import Refused
@@ -101,11 +101,6 @@ class StateAdmin(NodeService):
         """This doesn't queue behind requests for states, because it may renew a pause."""
         return await self._ask("", node, request)
 
-    def takes_pages(self, node: Atom) -> bool:
-        """Whether a node is known to understand a ``PageRequest`` and a ``NodeRequest``. That needs a connection."""
-        channel = self.context.find_channel(node)
-        return node == self.context.name or (channel is not None and channel.is_python)
-
     async def init(self, through: str | None) -> bool:
         """A client has no lasting disk, so it asks a member."""
         node = self.context.name if through is None else validate_node_name(through)
@@ -159,7 +154,7 @@ class StateAdmin(NodeService):
             own = ", ".join(sorted(self._entities.hosts)) or "none"
             raise Refused(f"{self.context.name} doesn't host {kind!r} (its kinds: {own}). {advice}")
         states = host.states
-        changes = Changes(host, self._entities, partial(self._ask, kind), self.takes_pages)
+        changes = Changes(host, self._entities, partial(self._ask, kind))
         match request:
             case wire.List(cursor, False, whole):
                 begin = partial(records.rows if whole else records.rows_with_states, host)
@@ -176,8 +171,6 @@ class StateAdmin(NodeService):
                 return wire.Result(entries=entries, cursor=cursor)
             case wire.Read(row, whole):
                 data = await records.read(host, row)
-                if whole and has_pages(data) and not self.takes_pages(asker):
-                    raise Refused(f"a backup by 0.12.0 would lack stored replies of {kind!r}: upgrade {asker}")
                 return wire.Result(state=data if whole else decode(data).state)
             case wire.Replace():
                 return wire.Result(found=await changes.replace(request))

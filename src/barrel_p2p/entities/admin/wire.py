@@ -1,6 +1,7 @@
 """The requests of operators to a host. Each message is one binary of MessagePack, sent to ``SERVICE``.
 
-The requests of ``PageRequest`` and ``NodeRequest`` go only to peers with ``Feature.BACKUPS``.
+A node of 0.13.0 copies key by key while it has no connection to a host. Only it sends ``Evict``, ``Release``, a
+``Replace`` with a state, and a ``Read`` or a ``List`` of whole records.
 """
 
 from __future__ import annotations

@@ -166,8 +166,6 @@ class AtomicMethods:
             return Refused((RETRY, wire.FULL))
         if state.replies.fills_page():
             await self._add_pages(entity, state)
-        if header.is_external and entity.lease.layout.has_older_host and not state.replies.chains:
-            state.replies.forget_oldest()
         return None
 
     async def _stored_id(self, entity: EntityProcess, state: AtomicState, id_: bytes, given: Any) -> bytes:
@@ -197,7 +195,7 @@ class AtomicMethods:
     async def _add_pages(self, entity: EntityProcess, state: AtomicState) -> None:
         """Move the settled replies to pages. The record names these with its next write, and until then has both."""
         replies = state.replies
-        while replies.fills_page() and (replies.chains or entity.lease.layout.may_have_pages):
+        while replies.fills_page():
             with entity.lease.unmeasured_wait():
                 chains, ids = await self._archive(entity, state).add(replies.chains, replies.settled())
             if not ids:

@@ -5,7 +5,7 @@ monotonic clock of the process, and begins again in the next process. The wall c
 hosts may disagree by that much.
 
 The reply to an external id is *settled* once no caller pins it. It stays for a day. Settled replies leave the record
-in batches, for the pages of the key (``archive``). Only beside a host that can't read pages are the oldest forgotten.
+in batches, for the pages of the key (``archive``).
 
 A *held* reply belongs to a run of an entity, which releases it (``holds``). It expires only if nobody renews it, see
 ``Reply.aged``. Held replies have a budget of their own, so unfinished work doesn't block other callers.
@@ -42,10 +42,9 @@ from barrel_p2p.entities.record.record import (
 
 MAX_SETTLED: Final = 64  # So many settled replies go to a page. Each write carries them, and a page costs two writes.
 MAX_SETTLED_BYTES: Final = 64 << 10
-MAX_EXTERNAL: Final = 256  # The number of external ids that a key without pages remembers.
 MAX_PINNED: Final = 1024  # The most replies that a key keeps for retries. Further calls wait.
 MAX_HELD: Final = 4096  # The most replies held for entities. Small ones then take a sixth of the largest record.
-MAX_BYTES: Final = 512 << 10  # The limit for the values in each of the last three groups.
+MAX_BYTES: Final = 512 << 10  # The limit for the values in each of the last two groups.
 GUARD_BYTES: Final = 4  # A guard is stored among the tickets, as its number of seconds.
 MAX_CALLERS: Final = 8  # With more tickets than this, a reply stays pinned until the timeouts of its callers.
 SWEEP_S: Final = 1.0  # The shortest interval between two searches for expired pins.
@@ -90,7 +89,7 @@ class Replies:
         self._deadlines: dict[bytes, float] = {}  # of pinned and held replies
         self._aging_ms: dict[bytes, int] = {}  # of held replies
         self._ids: dict[bytes, bytes] = {}  # by ticket
-        self._recent = _Group(MAX_EXTERNAL, MAX_BYTES)  # The external replies that aren't held.
+        self._recent: dict[bytes, None] = {}  # The external replies that aren't held, oldest first.
         self._settled = _Group(MAX_SETTLED, MAX_SETTLED_BYTES)  # Those of them that have at most a guard.
         self._pinned = _Group(MAX_PINNED, MAX_BYTES)
         self._held = _Group(MAX_HELD, MAX_BYTES)
@@ -167,18 +166,13 @@ class Replies:
         for id_ in ids:
             if id_ in self._all:  # It may have expired meanwhile.
                 self._unindex(id_)
-                self._recent.discard(id_)
+                self._recent.pop(id_, None)
                 self._delete(id_)
-
-    def forget_oldest(self) -> None:
-        """Make room for one more external id, in a record that can't have pages."""
-        while self._recent.usage(1) > 1:
-            self._evict(next(iter(self._recent.sizes)))
 
     def store_in(self, record: Record) -> Record:
         wall_ms = self._context.calendar.wall_ms()
-        while self._recent.sizes:
-            oldest = next(iter(self._recent.sizes))
+        while self._recent:
+            oldest = next(iter(self._recent))
             if self._all[oldest].until_ms > wall_ms:
                 break
             self._evict(oldest)
@@ -190,7 +184,7 @@ class Replies:
 
     def _evict(self, id_: bytes) -> None:
         reply = self._all[id_]
-        self._recent.discard(id_)
+        self._recent.pop(id_, None)
         self._settled.discard(id_)
         if id_ not in self._deadlines:
             self._delete(id_)
@@ -230,7 +224,7 @@ class Replies:
         """A held reply stays for a day from now on, because its entity may have passed the id on."""
         reply = self._all[id_]
         self._unindex(id_)
-        if id_ not in self._recent.sizes:
+        if id_ not in self._recent:
             self._delete(id_)
             if not (reply.is_external and (reply.is_held or guard_s)):
                 return
@@ -244,11 +238,11 @@ class Replies:
         is_held = reply.is_held
         is_only_guarded = bool(reply.pinned_s) and _is_only_guarded(reply)
         if reply.is_external and size and not is_held:
-            self._recent.add(id_, size)
+            self._recent[id_] = None
             if not reply.pinned_s or is_only_guarded:
                 self._settled.add(id_, size)
         else:
-            self._recent.discard(id_)
+            self._recent.pop(id_, None)
         if not reply.pinned_s:
             return
         self._deadlines[id_] = self._context.now() + reply.pinned_s

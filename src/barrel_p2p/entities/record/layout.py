@@ -1,15 +1,13 @@
-"""Whether a kind has whole records or only bare states, and whether its records may have pages.
+"""Whether a kind has whole records or only bare states.
 
 A kind without records needs no search for due reminders, and its keys can be listed without reading them. A row in the
 store is written before the first record. Each host also registers it, so that the others begin to search at once.
-
-A host that can't read pages refuses a key that has some. So each host registers the version of records that it reads.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
@@ -21,7 +19,7 @@ from barrel_p2p.storage.contract import Store, unavailable
 from barrel_p2p.term.types import Atom
 
 SETTING: Final = "layout"
-READS: Final = "reads_records"
+READS: Final = "reads_records"  # A host of 0.13.0 writes pages of replies only if each host registers this.
 STATES: Final = "states"
 RECORDS: Final = "records"
 TIMEOUT_S: Final = 15.0  # How long a request waits for its turn to write the row.
@@ -36,8 +34,6 @@ class Layout:
 
     Attributes:
         on_records: These are called when ``has_records`` becomes true.
-        may_have_pages: All hosts are known, and read pages.
-        has_older_host: A host is known not to read them.
     """
 
     def __init__(
@@ -49,18 +45,12 @@ class Layout:
         self._may_have_saved = may_have_saved
         self._turn = asyncio.Lock()
         self.has_records = False
-        self.may_have_pages = False
-        self.has_older_host = False
         self.on_records: list[Callable[[], None]] = []
 
     def settings(self) -> dict[str, Any]:
         return {SETTING: RECORDS if self.has_records else STATES, READS: VERSION}
 
-    def set_hosts(
-        self, hosts: Collection[Atom], settings: Mapping[Atom, Mapping[Any, Any]], *, is_complete: bool
-    ) -> None:
-        self.has_older_host = any(READS not in theirs for theirs in settings.values())
-        self.may_have_pages = is_complete and not self.has_older_host and all(host in settings for host in hosts)
+    def set_hosts(self, settings: Mapping[Atom, Mapping[Any, Any]]) -> None:
         if any(theirs.get(SETTING) == RECORDS for theirs in settings.values()):
             self.note_records()
 

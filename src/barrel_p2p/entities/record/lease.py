@@ -18,7 +18,6 @@ from typing import Any
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record import record as records
 from barrel_p2p.entities.record.former import adopt, with_origin
-from barrel_p2p.entities.record.layout import Layout
 from barrel_p2p.entities.record.pages import Pages
 from barrel_p2p.entities.record.record import Change, Record
 from barrel_p2p.entities.record.schema import StateCodec, has_atomic_methods, state_type
@@ -109,10 +108,6 @@ class StateLease:
     def latest(self) -> Record:
         """The record with all changes that have begun. It is empty until there is a claim."""
         return self._record
-
-    @property
-    def layout(self) -> Layout:
-        return self._states.layout
 
     def expire(self) -> None:
         self._valid_until = -inf

@@ -47,7 +47,7 @@ class Reminder(Struct, frozen=True, array_like=True, gc=False):
     ``nonce`` tells reminders with one name and time apart. A stored reminder may lack it. Its bits are
     inverted if the reminder has come from the former row of its key, from which its idempotency keys derive.
 
-    The other fields count its attempts, see ``reminders.attempts``. A host of 0.12.0 ignores them, and drops them.
+    The other fields count its attempts, see ``reminders.attempts``.
 
     Attributes:
         failures: The runs that have raised, or have ended with their host. ``crashes`` are the latter.

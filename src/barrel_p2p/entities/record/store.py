@@ -203,7 +203,7 @@ class StateStore:
         self, hosts: Collection[Atom], settings: Mapping[Atom, Mapping[Any, Any]], *, is_complete: bool
     ) -> None:
         """``settings`` are those that the hosts have registered."""
-        self.layout.set_hosts(hosts, settings, is_complete=is_complete)
+        self.layout.set_hosts(settings)
         self._compare_settings(settings)
         self._agreed.set() if is_complete and self._disagreement is None else self._agreed.clear()
         if self.embedded is not None:

@@ -85,11 +85,6 @@ async def _ask(admin: StateAdmin, node: Atom, *, is_needed: bool) -> wire.Invent
     channel = context.find_channel(node)
     if channel is not None and not channel.is_python:
         raise Refused(f"{node} is an Erlang node: name a member that runs Python")
-    if channel is not None and not admin.takes_pages(node):
-        raise Refused(
-            f"{node} runs 0.12.0, which can't let its reminders wait. Upgrade it first, or use "
-            "`barrel entities backup` and `barrel entities restore` for each kind"
-        )
     try:
         async with context.timeout(ANSWER_S):
             inventory = (await admin.ask_node(node, wire.Survey(is_needed))).inventory
