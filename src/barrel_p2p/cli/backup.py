@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import argparse
+import os
+import stat
 import sys
 import time
 from pathlib import Path
@@ -30,7 +32,7 @@ Exit status: 0 done, 1 it has failed{}, 2 wrong usage or a bad file, 3 no connec
 """
 TEXTS: Final = {
     "backup": "Write all kinds of entities, all persistent maps and the pending reminders to a file on this machine. "
-    "Entities keep answering calls." + ACCESS.format(""),
+    "Entities keep answering calls." + ACCESS.format(" or may lack data"),
     "restore": "Store a file of `barrel backup` in a cluster that runs the program. A key that has another state keeps "
     "it, unless --overwrite." + ACCESS.format(" or has skipped keys"),
 }
@@ -73,12 +75,34 @@ async def run(arguments: argparse.Namespace) -> None:
 
 def place(word: str, command: str, *, writes: bool) -> Place:
     """The file or the pipe that an argument names."""
-    if word != "-":
-        return Path(word)
     pipe = sys.stdout if writes else sys.stdin
+    if word != "-" and not _is_link_to(word, pipe):
+        return Path(word)
     if pipe is None or pipe.isatty():
-        raise Usage(f"{command}: - stands for a pipe or a redirection, not a terminal")
-    return open(pipe.fileno(), "wb", closefd=False) if writes else pipe.buffer
+        raise Usage(f"{command}: {word} stands for a pipe or a redirection, not a terminal")
+    if not writes:
+        return pipe.buffer
+    _require_backup_alone(pipe, command)
+    return open(pipe.fileno(), "wb", closefd=False)
+
+
+def _is_link_to(word: str, pipe: TextIO | None) -> bool:
+    """Whether a path is a name of a standard stream, such as ``/dev/stdout``."""
+    try:
+        is_alias = os.path.islink(word) or word.startswith("/dev/fd/")
+        return is_alias and pipe is not None and os.path.samestat(os.stat(word), os.fstat(pipe.fileno()))
+    except (OSError, ValueError):
+        return False
+
+
+def _require_backup_alone(pipe: TextIO, command: str) -> None:
+    """A backup among other bytes couldn't be restored."""
+    output = os.fstat(pipe.fileno())
+    if stat.S_ISREG(output.st_mode) and output.st_size:
+        raise Usage(f"{command}: the output is a file that has content already. Use > in place of >>, or name a file")
+    can_compare = output.st_ino and not stat.S_ISCHR(output.st_mode)  # Pipes of Windows have no numbers.
+    if can_compare and sys.stderr is not None and os.path.samestat(output, os.fstat(sys.stderr.fileno())):
+        raise Usage(f"{command}: its messages would go into the backup. Send the standard error elsewhere")
 
 
 class Report(Progress):

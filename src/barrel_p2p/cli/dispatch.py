@@ -6,23 +6,26 @@ import argparse
 import asyncio
 import sys
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import nullcontext
 from importlib import import_module
 
 from barrel_p2p import Atom, AuthError, BarrelError, ConfigError, HandshakeError, NodeDown, NotConnected
 from barrel_p2p.cli.advice import with_commands
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.exits import FAILED, NOT_CONNECTED, OK, USAGE, Usage
+from barrel_p2p.cli.termination import Termination
 from barrel_p2p.node.config import nearest
 from barrel_p2p.support.platform.shell import quoted
 from barrel_p2p.support.shown import printable
 
 
-def run(words: list[str], modules: Mapping[str, str], *, imported: Callable[[], None]) -> int:
+def run(words: list[str], modules: Mapping[str, str], *, imported: Callable[[], None], is_program: bool) -> int:
     """Run the command that ``words`` begin with, and return its exit status.
 
     Args:
         modules: The module of each command.
         imported: Called when the command's module is loaded.
+        is_program: The process is ours, and so are its signals.
     """
     arguments = argparse.Namespace()
     try:
@@ -31,8 +34,10 @@ def run(words: list[str], modules: Mapping[str, str], *, imported: Callable[[], 
         imported()
         parser: Parser = module.parser(name)
         arguments = parser.read(rest)
-        result = module.run(arguments)
-        status: int | None = asyncio.run(result) if asyncio.iscoroutine(result) else result
+        termination = Termination()
+        with termination if is_program and name != "start" else nullcontext():  # A node has its own orderly stop.
+            result = module.run(arguments)
+            status: int | None = asyncio.run(termination.cancellable(result)) if asyncio.iscoroutine(result) else result
         return OK if status is None else status
     except (Usage, ConfigError) as error:
         return _complain(error, USAGE)

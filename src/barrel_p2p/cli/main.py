@@ -122,7 +122,7 @@ def _run(words: list[str], *, is_program: bool) -> int:
     if is_program:
         terminal.set_pipe_encoding()
     modules = {name: module for name, (_, module) in COMMANDS.items()}
-    return run(words, modules, imported=_spare_collector if is_program else lambda: None)
+    return run(words, modules, imported=_spare_collector if is_program else lambda: None, is_program=is_program)
 
 
 def _flush_output() -> None:

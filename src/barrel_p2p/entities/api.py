@@ -173,7 +173,8 @@ class Entities:
             False if that node knew already that the cluster is initialized.
 
         Raises:
-            Refused: This node is not in the other node's ``admin_nodes``, or that node is a client or too old.
+            Refused: This node is not in the other node's ``admin_nodes``, or that node is a client. Or the
+                cluster remembers states that no living host has, and the text names the ``forget-host`` to run.
             StoreError: The node can't write to its disk.
             NotConnected, NodeDown: The other node is out of reach. It is safe to try again.
         """

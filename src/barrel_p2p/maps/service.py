@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import ConfigError, NotConnected
+from barrel_p2p.maps.deletions import Deletions
 from barrel_p2p.maps.delivery import DRAIN_S, Delivery
 from barrel_p2p.maps.disk import MAP_FORMAT, MapFile
 from barrel_p2p.maps.erlang_copies import ErlangCopies
@@ -124,6 +125,7 @@ class MapsService(NodeService):
         hand_over = HandOver(context, overlay, replication, membership, self._sharing.holders, self.syncing)
         self.delivery = Delivery(context, hand_over)
         self._file_checks = FileChecks(context, self._complete_file)
+        self.deletions = Deletions(context, membership, self._sharing.holders)
         self.is_stopped = False
         self._erlang_copies = ErlangCopies(context, membership, self._sharing.holders, self._replicas)
         membership.watch(lambda _: self.syncing.news.set())
@@ -256,7 +258,10 @@ class MapsService(NodeService):
 
     def delete(self, name: Atom) -> bool:
         self.close(name)
-        return self._context.disk.delete(_file_name(name))
+        had_file = self._context.disk.delete(_file_name(name))
+        if had_file and not self._context.is_client:
+            self.deletions.add(name)
+        return had_file
 
     def persistent(self) -> list[str]:
         """The open maps that have a file."""

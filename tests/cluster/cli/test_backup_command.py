@@ -16,6 +16,7 @@ from barrel_p2p.entities.admin.cluster.commands import Part
 from harness.cli.shell import BARREL, Shell
 from harness.paths import ROOT
 from harness.samples import seeds
+from harness.waiting import block_until
 
 pytestmark = pytest.mark.slow
 
@@ -56,6 +57,26 @@ async def serve(node):
 
     node.export(open_shop, module="shop")
     node.export(count, module="shop")
+    await asyncio.sleep(3600)
+"""
+BUSY_APP = """
+import asyncio, pathlib
+from barrel_p2p import Entity, method
+
+class Job(Entity):
+    kind = "job"
+
+    @method
+    async def submit(self):
+        await self.remind_after("work", 0)
+
+    async def handle_reminder(self, name):
+        pathlib.Path("began").touch()
+        await asyncio.sleep(3600)
+
+async def serve(node):
+    node.entities.register(Job, drain_timeout=600)
+    await Job.ref(1).submit()
     await asyncio.sleep(3600)
 """
 
@@ -121,6 +142,41 @@ def test_what_an_operator_sees(shell: Shell) -> None:
     shell.run("restore", shop, "shop.backup", "--overwrite", *OPS)
     assert ask(shell, shop, "count") == {"paid": 0, **OPENING, "currency": "EUR"}
     shell.run("entities", "restore", shop, "balance", "balances", *OPS)
+
+
+@pytest.mark.unix("links and named pipes")
+def test_each_output_that_succeeds_can_be_restored(shell: Shell) -> None:
+    def back_up(file: str, mode: str, *, shares_output: bool = False) -> subprocess.CompletedProcess[bytes]:
+        with output.open(mode) as out:
+            errors = subprocess.STDOUT if shares_output else subprocess.PIPE
+            options = {"cwd": shell.directory, "env": shell.environ, "timeout": 60}
+            return subprocess.run([*BARREL, "backup", shop, file, *OPS], stdout=out, stderr=errors, **options)
+
+    shop, output = start_cluster(shell, "shop", 1), shell.directory / "output"
+    ask(shell, shop, "open_shop")
+    (shell.directory / "stdout").symlink_to("/dev/fd/1")  # as /dev/stdout, which a fault must not replace
+    for file, mode in ("-", "ab"), ("stdout", "wb"):
+        assert back_up(file, mode).returncode == 0
+        assert "3 were there already" in shell.run("restore", shop, output.name, *OPS)
+    whole = output.read_bytes()
+    assert b"has content already" in back_up("-", "ab").stderr and output.read_bytes() == whole
+    assert back_up("-", "wb", shares_output=True).returncode == 2 and b"standard error" in output.read_bytes()
+
+
+@pytest.mark.unix("SIGTERM")
+def test_sigterm_leaves_no_temporary_file(shell: Shell) -> None:
+    (shell.directory / "busy.py").write_text(BUSY_APP)
+    shell.start("shop@127.0.0.1", "--app", "busy:serve", "--admin-nodes", OPS[1])
+    block_until((shell.directory / "began").exists, 60)
+    folder = shell.directory / "backups"
+    folder.mkdir()
+    words = [*BARREL, "backup", "shop@127.0.0.1", folder / "shop.backup", *OPS]
+    with subprocess.Popen(words, cwd=shell.directory, env=shell.environ, stderr=subprocess.PIPE) as command:
+        block_until(lambda: any(folder.iterdir()), 60)
+        command.terminate()
+        command.terminate()  # as ``timeout`` does
+        assert b"Traceback" not in command.communicate(timeout=60)[1]
+    assert command.returncode == -signal.SIGTERM and not any(folder.iterdir())
 
 
 def test_a_long_command_shows_its_progress(monkeypatch, capsys) -> None:

@@ -478,12 +478,142 @@ async def test_what_cannot_be_read_fails_the_backup(world, tmp_path):
     await fails(Refused, "has a file of the map 'settings'.*--without settings")
     for host in hosts[1:]:
         host.power_off()
-    await fails(StateUnavailable, "majority", without=["settings"])
+    await fails(Refused, "stays as it is.*majority", without=["settings"])
     await hosts[0].stop()
     await hosts[0].start(lambda node: node.maps.open("settings", persist=True))
     ops = await operator(world, hosts[0], ops.file)
+    await fails(Refused, "has reached none of")
+    await world.start("web", contact_nodes=(hosts[0].name,))
+    await asyncio.sleep(5)
     await fails(Refused, "the kind 'job' has saved states, but no living node hosts it")
     assert set((await ops.back_up(without=["job", "tenant"])).parts) == {"settings", "reminders"}
+
+
+async def assert_kept(ops, text, **options):
+    """The backup fails, and changes nothing in the folder of its file."""
+    earlier = {file: file.read_bytes() for file in ops.file.parent.iterdir()}
+    with pytest.raises(Refused, match=f"stays as it is.*{text}"):
+        await ops.back_up(**options)
+    assert {file: file.read_bytes() for file in ops.file.parent.iterdir()} == earlier
+
+
+@pytest.mark.parametrize("doubt", ["no initialized cluster", "majority", "has reached none"])
+@pytest.mark.parametrize("is_seed", [True, False], ids=["former members", "contacts"])
+@story
+async def test_a_source_in_doubt_replaces_no_file_but_fills_a_new_one(world, tmp_path, doubt, is_seed):
+    shop, hosts, ops = await open_shop(world, tmp_path)
+    await shop.fill(hosts[0], due_s=10_000)
+    await ops.back_up()
+    await asyncio.sleep(5)
+    source = hosts[0 if is_seed else 1]
+    if doubt == "no initialized cluster":
+        source, *_ = await begin_anew(world, hosts, shop, auto_init=False)
+        await source.run(lambda: source.node.maps.open("settings").update(SETTINGS))
+    else:
+        for host in hosts:
+            if host is not source:
+                host.power_off()
+    if doubt == "has reached none":
+        await source.restart()
+    ops = await operator(world, source, ops.file)
+    await assert_kept(ops, doubt)
+    await assert_kept(ops, doubt, overwrite=True)
+
+    ops.file = tmp_path / "rescued"
+    with pytest.raises(Refused, match=f"is written, but may lack data.*{doubt}"):
+        await ops.back_up()
+    host, *_ = await begin_anew(world, hosts, shop)
+    await (await operator(world, host, ops.file)).restore()
+    assert await settings(host) == SETTINGS
+
+
+@story
+async def test_the_states_of_one_disk_are_rescued(world, tmp_path):
+    shop, hosts, ops = await open_shop(world, tmp_path)
+    await shop.fill(hosts[0], due_s=10_000)
+    await asyncio.sleep(5)
+    for host in hosts[0], hosts[2]:
+        host.power_off()
+    await hosts[1].restart()
+    await asyncio.sleep(30)
+    for kind in "job", "tenant":
+        await hosts[1].run(hosts[1].node.entities.forget_host, kind, accept_loss=True)
+    with pytest.raises(Refused, match="is written"):
+        await (await operator(world, hosts[1], ops.file)).back_up()
+    host, *_ = await begin_anew(world, hosts, shop)
+    await (await operator(world, host, ops.file)).restore()
+    assert await states(host, "tenant") == {"acme": ["first"]}
+
+
+def open_prices(node):
+    node.maps.open("prices", persist=True)
+
+
+@pytest.mark.parametrize("pack", [bytes, gzip.compress])
+@story
+async def test_a_backup_lacks_nothing_that_its_file_had(world, tmp_path, pack):
+    def billing_app(node):
+        open_prices(node)
+        node.entities.register(Shop().job, store=Database())
+
+    host = await world.start("shop", admin_nodes=ADMINS)
+    billing = await world.start("billing", billing_app, admin_nodes=ADMINS, contact_nodes=(host.name,))
+    ops = await operator(world, host, tmp_path / "backup")
+    await world.until(lambda: billing.node.ready)
+    assert {"job", "prices"} <= (await ops.back_up()).parts.keys()
+    ops.file.write_bytes(pack(ops.file.read_bytes()))
+    await billing.stop()
+    await assert_kept(ops, "the kind 'job', the map 'prices'.*pass --without job --without prices$")
+    await assert_kept(ops, "pass --without prices$", without=["job"])
+    await ops.back_up(without=["job", "prices"])
+    await ops.back_up()
+
+
+@pytest.mark.parametrize("other", ["deletes it too", "keeps it", "opens it later"])
+@story
+async def test_a_deleted_map_is_no_loss_unless_an_absent_node_has_it(world, tmp_path, other):
+    first, second = await world.cluster(2, admin_nodes=ADMINS)
+    ops = await operator(world, first, tmp_path / "backup")
+    for host in [first] if other == "opens it later" else [first, second]:
+        await host.run(open_prices, host.node)
+    await ops.back_up()
+    assert await first.run(first.node.maps.delete, "prices")
+    if other == "deletes it too":
+        await second.run(second.node.maps.delete, "prices")
+        await first.restart()
+        await world.until(lambda: second.name in first.node.members())
+        assert "prices" not in (await (await operator(world, first, ops.file)).back_up()).parts
+    else:
+        await second.run(open_prices, second.node)
+        await asyncio.sleep(1)
+        assert "prices" in (await ops.back_up()).parts
+        await second.stop()
+        await assert_kept(ops, "the map 'prices'")
+
+
+@pytest.mark.parametrize("asked", ["host", "worker"])
+@story
+async def test_init_names_the_missing_step_while_a_worker_remembers_the_hosts(world, tmp_path, asked):
+    shop = Shop()
+    worker = await world.start("worker", admin_nodes=ADMINS, auto_init=False)
+    host = await world.start("host", shop, admin_nodes=ADMINS, auto_init=False, contact_nodes=(worker.name,))
+    assert await worker.run(worker.node.entities.init)
+    await shop.fill(host, due_s=10_000)
+    ops = await operator(world, host, tmp_path / "backup")
+    await ops.back_up()
+    target = host if asked == "host" else worker
+    assert not await target.run(target.node.entities.init)
+    host.power_off()
+    host.disk.wipe()
+    await host.start()
+    await asyncio.sleep(20)
+    with pytest.raises(Refused) as refusal:
+        await target.run(target.node.entities.init)
+    for kind in "job", "tenant":
+        assert f"barrel entities forget-host {host.name} {kind}" in str(refusal.value)
+        await host.run(host.node.entities.forget_host, kind, accept_loss=True)
+    await (await operator(world, host, ops.file)).restore()
+    assert await states(host, "tenant") == {"acme": ["first"]}
 
 
 @story
@@ -548,7 +678,7 @@ async def test_a_cluster_that_was_never_initialized_has_its_maps_backed_up(world
     (host,) = await world.cluster(1, Shop(), admin_nodes=ADMINS, auto_init=False)
     ops = await operator(world, host, tmp_path / "backup")
     await host.run(lambda: host.node.maps.open("settings").update(a=1))
-    assert (await ops.back_up()).parts == {"job": (0, 0), "tenant": (0, 0), "settings": (1, 0), "reminders": (0, 0)}
+    assert (await ops.back_up(without=["job", "tenant"])).parts == {"settings": (1, 0), "reminders": (0, 0)}
     assert (await ops.restore()).skips == []
 
 

@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Iterable, Iterator
 from contextlib import aclosing
 from functools import partial
+from pathlib import Path
 from typing import IO, Final
 
-from barrel_p2p.entities.admin import failover, files, wire
+from barrel_p2p.entities.admin import failover, files, targets, wire
 from barrel_p2p.entities.admin.backup_file import Reader, Writer, is_backup_of
 from barrel_p2p.entities.admin.files import OpenFile, Place
 from barrel_p2p.entities.admin.reports import Restored
@@ -17,7 +18,7 @@ from barrel_p2p.entities.admin.wire import Entry
 from barrel_p2p.entities.keys import describe
 from barrel_p2p.entities.record import pages
 from barrel_p2p.entities.record.record import Record, Reminder, decode
-from barrel_p2p.errors import DecodeError
+from barrel_p2p.errors import DecodeError, StateUnavailable
 from barrel_p2p.support.slices import batched
 from barrel_p2p.term.types import Atom
 
@@ -32,6 +33,10 @@ class Observer:
 
     def skipped(self, key: bytes) -> None:
         """A restore has left a key out, because it has another state. ``key`` is its row, or its term in a table."""
+
+    def unavailable(self, error: StateUnavailable) -> None:
+        """A backup can't read the rest of a kind. If this returns, the file has the states that were read."""
+        raise error
 
 
 def paged(entries: Iterable[Entry]) -> Iterator[tuple[Entry, ...]]:
@@ -65,7 +70,9 @@ async def batches(
 
 
 async def back_up(admin: StateAdmin, kind: str, target: Place, through: str | None, *, overwrite: bool) -> int:
-    """Return the number of states. A stream as the ``target`` needs ``through``, because it can't begin anew."""
+    """Return the number of states."""
+    if not isinstance(target, Path) or targets.is_stream(target):  # It can't begin anew on another host.
+        through = await admin.choose_host(kind, through)
     what = "this kind. To replace it, pass --overwrite or overwrite=True"
     is_earlier = partial(is_backup_of, kind)
 
@@ -82,14 +89,18 @@ async def write_kind(admin: StateAdmin, kind: str, host: Atom, out: OpenFile, fi
     Reminders that are in no record are listed before and after the states, because they may move into their records.
     """
     count = 0
+    reminders = {}
     writer = await out.run(Writer, file, kind)
-    reminders = await _reminders(admin, kind, host)
-    async with aclosing(batches(admin, kind, host, whole=True)) as found:
-        async for entries in found:
-            count += sum(bool(_record(kind, row, data).state) for row, data in entries if not pages.is_page(row))
-            await out.run(writer.add, entries)
-            seen.advanced(count, None)
-    reminders |= await _reminders(admin, kind, host)
+    try:
+        reminders = await _reminders(admin, kind, host)
+        async with aclosing(batches(admin, kind, host, whole=True)) as found:
+            async for entries in found:
+                count += sum(bool(_record(kind, row, data).state) for row, data in entries if not pages.is_page(row))
+                await out.run(writer.add, entries)
+                seen.advanced(count, None)
+        reminders |= await _reminders(admin, kind, host)
+    except StateUnavailable as error:
+        seen.unavailable(error)
     await out.run(writer.finish, reminders.values())
     return count
 

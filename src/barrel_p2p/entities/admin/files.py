@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import gzip
+import io
 import shutil
 import tempfile
 import zlib
@@ -14,12 +16,14 @@ from typing import IO, Any, Final, TypeVar, cast
 from barrel_p2p.disk.disk import Disk
 from barrel_p2p.disk.files import create_beside, sync_directory
 from barrel_p2p.disk.worker import Worker
+from barrel_p2p.entities.admin import targets
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.support.blocks import asynccontextmanager, contextmanager
 from barrel_p2p.support.platform import filesystem
 
 GZIP_MAGIC: Final = b"\x1f\x8b"
 HEAD_BYTES: Final = 512  # They tell what a file is a backup of.
+READER_POLL_S: Final = 0.1  # The interval between two attempts to open a named pipe that has no reader.
 
 Place = Path | IO[bytes]
 Result = TypeVar("Result")
@@ -30,6 +34,7 @@ class OpenFile:
 
     Attributes:
         opened: What is entered here ends on the worker, before the file does.
+        replaces: The existing file whose place this one will take.
     """
 
     file: IO[bytes]
@@ -39,6 +44,7 @@ class OpenFile:
         self._verb = verb
         self.name = str(place) if isinstance(place, Path) else "the pipe"
         self.opened = ExitStack()
+        self.replaces: Path | None = None
 
     async def run(self, step: Callable[..., Result], *arguments: Any) -> Result:
         """Raises ConfigError in place of OSError."""
@@ -52,7 +58,7 @@ class OpenFile:
 async def writing(
     disk: Disk, target: Place, is_earlier: Callable[[bytes], bool], what: str, *, overwrite: bool
 ) -> AsyncIterator[OpenFile]:
-    """A path gets its new content only if the block succeeds. Only this user can read it.
+    """A file gets its new content only if the block succeeds, and only this user can read it. A link stays a link.
 
     Args:
         is_earlier: Gets the head of an existing file. Any file but an earlier backup is replaced only by ``overwrite``.
@@ -61,20 +67,43 @@ async def writing(
     with closing(disk.worker()) as worker:
         out = OpenFile(worker, target, "write")
         try:
-            if isinstance(target, Path):
-                await out.run(_require_regular, target)  # the rename would replace a device
-                if not overwrite and await out.run(_is_foreign, target, is_earlier):
+            if isinstance(target, Path) and not await out.run(targets.is_stream, target):
+                path = await out.run(targets.file_behind, target)
+                if not overwrite and await out.run(_is_foreign, path, is_earlier):
                     raise ConfigError(f"{target} is no backup of {what}")
-                out.file, temporary = await out.run(out.opened.enter_context, _beside(target))
+                out.replaces = path if await out.run(_has_content, path) else None
+                out.file, temporary = await out.run(out.opened.enter_context, _beside(path))
                 yield out
-                await out.run(_put_in_place, out.file, temporary, target)
+                await out.run(_put_in_place, out.file, temporary, path)
             else:
-                out.file = target
-                out.opened.callback(_close, target)
+                stream = await _open_stream(out, target) if isinstance(target, Path) else target
+                out.opened.callback(_close, stream)
+                out.file = cast("IO[bytes]", _Sequential(stream))
                 yield out
-                await out.run(target.flush)
+                await out.run(stream.flush)
         finally:
             await out.run(out.opened.close)
+
+
+async def _open_stream(out: OpenFile, path: Path) -> IO[bytes]:
+    """Nothing could interrupt a worker that waits for the reader of a pipe."""
+    while (stream := await out.run(targets.open_stream, path)) is None:  # noqa: ASYNC110
+        await asyncio.sleep(READER_POLL_S)
+    return stream
+
+
+class _Sequential(io.RawIOBase):
+    """A stream that can't seek. ``zipfile`` would go back to a header, but ``>>`` puts each write at the end."""
+
+    def __init__(self, stream: IO[bytes]) -> None:
+        self._stream = stream
+
+    def write(self, data: Any) -> int:
+        return self._stream.write(data)
+
+
+def _has_content(path: Path) -> bool:
+    return path.exists() and path.stat().st_size > 0
 
 
 @contextmanager
@@ -117,20 +146,23 @@ async def reading(disk: Disk, source: Place) -> AsyncIterator[OpenFile]:
     with closing(disk.worker()) as worker:
         found = OpenFile(worker, source, "read")
         try:
-            found.file = await found.run(_open, source, found.name, found.opened)
+            found.file = await found.run(open_unpacked, source, found.name, found.opened)
             yield found
         finally:
             await found.run(found.opened.close)
 
 
-def _open(source: Place, name: str, opened: ExitStack) -> IO[bytes]:
+def open_unpacked(source: Place, name: str, opened: ExitStack) -> IO[bytes]:
+    """Raises ConfigError or OSError."""
+
     def copy_of(stream: IO[bytes]) -> IO[bytes]:
         copy = opened.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
         shutil.copyfileobj(stream, copy)
         return copy
 
     if isinstance(source, Path):
-        _require_regular(source)
+        if source.exists() and not source.is_file():
+            raise ConfigError(f"{source} is no regular file. The command reads a pipe or a device as `- < {source}`")
         file: IO[bytes] = opened.enter_context(source.open("rb"))
     else:
         file = copy_of(source)
@@ -150,8 +182,3 @@ def _unpacked(file: IO[bytes]) -> IO[bytes]:
     is_packed = file.read(len(GZIP_MAGIC)) == GZIP_MAGIC
     file.seek(0)
     return cast("IO[bytes]", gzip.GzipFile(fileobj=file, mode="rb")) if is_packed else file
-
-
-def _require_regular(path: Path) -> None:
-    if path.exists() and not path.is_file():
-        raise ConfigError(f"a backup is a regular file, and {path} is something else")

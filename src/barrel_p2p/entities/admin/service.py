@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Collection
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -19,11 +20,12 @@ from barrel_p2p.entities.admin.exchange import Exchange
 from barrel_p2p.entities.admin.forgetting import RosterAdmin
 from barrel_p2p.entities.admin.listings import Listings
 from barrel_p2p.entities.admin.reports import EntityHost
+from barrel_p2p.entities.admin.together import together
 from barrel_p2p.entities.hosts.initialization import Initialization
 from barrel_p2p.entities.record.record import decode
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.service import EntitiesService
-from barrel_p2p.errors import Refused
+from barrel_p2p.errors import BarrelError, Refused
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.waiting import raise_next_turn, wait_until
@@ -132,6 +134,8 @@ class StateAdmin(NodeService):
         """A host may pass on what it was allowed to do. No such request lets it do more than a host can anyway."""
         if isinstance(request, wire.Survey) and not request.is_needed and self._member.is_bystander():
             return
+        if isinstance(request, wire.Init) and request.is_passed_on:  # It changes nothing.
+            return
         is_passed_on = isinstance(request, (wire.Evict, wire.EvictAll)) or (
             isinstance(request, (wire.Forget, wire.Locate, wire.Release, wire.ReleaseAll)) and request.is_passed_on
         )
@@ -143,7 +147,7 @@ class StateAdmin(NodeService):
 
     async def _perform(self, asker: Atom, kind: str, request: wire.Request) -> wire.Result:
         if isinstance(request, wire.Init):
-            return wire.Result(found=not await self._initialization.init())
+            return await self._init(request)
         if isinstance(request, wire.NodeRequest):
             return await self._member.perform(asker, request)
         host, hosts = self._entities.hosts.get(kind), partial(self.living, kind)
@@ -201,6 +205,32 @@ class StateAdmin(NodeService):
                 if (best := roster.best_host()) != self.context.name and not request.is_passed_on:
                     return await self._ask(kind, Atom(best), structs.replace(request, is_passed_on=True))
                 return wire.Result(forgetting=await roster.forget(request))
+
+    async def _init(self, request: wire.Init) -> wire.Result:
+        """A cluster that remembers saved states lets no empty host begin anew. ``init`` must not look like a remedy."""
+        if request.is_passed_on:
+            return wire.Result(names=await self._own_losses())
+        if await self._initialization.init():
+            return wire.Result()
+        kinds = [kind for kind in self._initialization.known.kinds() if kind not in self._entities.hosts]
+        hosts = {self.context.name, *(min(living) for living in map(self.living, kinds) if living)}
+        answers = await together(map(self._losses_on, sorted(hosts)))
+        if losses := [loss for answer in answers for loss in answer]:
+            raise Refused("\n".join(["the cluster is initialized already, and remembers saved states.", *losses]))
+        return wire.Result(found=True)
+
+    async def _losses_on(self, host: Atom) -> tuple[str, ...]:
+        with suppress(BarrelError, TimeoutError):  # A host of 0.13.0 refuses.
+            async with self.context.timeout(2 * FIND_S):
+                return (await self._ask("", host, wire.Init(is_passed_on=True))).names
+        return ()
+
+    async def _own_losses(self) -> tuple[str, ...]:
+        """A host that has just begun may still be about to hear of a roster."""
+        stores = [host.states.embedded for host in self._entities.hosts.values()]
+        foundings = [store.founding for store in stores if store is not None]
+        await wait_until(lambda: all(each.knows_roster for each in foundings), POLL_INTERVAL_S, FIND_S)
+        return tuple(loss for each in foundings if (loss := each.loss()) is not None)
 
     async def _locate(self, kind: str, request: wire.Locate) -> str | None:
         async def runs_on(host: Atom) -> bool:

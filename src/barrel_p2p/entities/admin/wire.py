@@ -117,7 +117,12 @@ class Forget(Struct, frozen=True, tag="forget"):
 
 
 class Init(Struct, frozen=True, tag="init"):
-    """To any node, and for no kind. The result says whether it knew of an earlier one."""
+    """To any node, and for no kind. The result says whether it knew of an earlier one.
+
+    ``is_passed_on``: the node initializes nothing. The result's ``names`` are errors about lost hosts.
+    """
+
+    is_passed_on: bool = False
 
 
 class Scan(Struct, frozen=True, tag="scan"):
@@ -214,6 +219,8 @@ class Inventory(Struct, frozen=True):
         saved_kinds: Those that have saved states in the embedded store, on whichever hosts.
         maps: The persistent maps that are open on the node.
         closed_maps: Those that only have a file there.
+        deleted_maps: Those that the program has deleted there, each with other holders. 0.13.0 sends none.
+        unreached: The node's contacts and former members, if it has never met a member in this run. Likewise.
     """
 
     is_ready: bool
@@ -224,6 +231,8 @@ class Inventory(Struct, frozen=True):
     saved_kinds: tuple[str, ...]
     maps: tuple[str, ...]
     closed_maps: tuple[str, ...]
+    deleted_maps: dict[str, tuple[str, ...]] = {}
+    unreached: tuple[str, ...] = ()
 
 
 class Result(Struct, frozen=True, omit_defaults=True, tag="result"):

@@ -119,6 +119,11 @@ class Joining(TableMachine[events.Event, events.Action]):
         return [str(contact) for contact in contacts if contact not in self._met]
 
     @property
+    def is_alone(self) -> bool:
+        """Whether this run has never met a member."""
+        return self._alone
+
+    @property
     def met_contacts(self) -> list[str]:
         """The other contacts: those that are members, or have been."""
         return sorted(self._met)

@@ -131,6 +131,14 @@ class JoiningService(Driver, PeerListener, NodeService):
         return self._machine.absent_contacts
 
     @property
+    def unreached_peers(self) -> list[str]:
+        """The other contacts and the former members, unless this run has met any member."""
+        if not self._machine.is_alone:
+            return []
+        former = [member.name for member in self._remembered.former if member.name != self._kernel.name]
+        return [*self.absent_contacts, *former]
+
+    @property
     def met_contacts(self) -> list[str]:
         """The contacts that have been members of this node's cluster in this run."""
         return self._machine.met_contacts

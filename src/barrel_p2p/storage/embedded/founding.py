@@ -201,7 +201,6 @@ class Founding:
 
     def _missing_evidence(self, *, waits_for_join: bool) -> str | None:
         driver = self._driver
-        record = self._machine.record
         name = self._context.name
         if refused := sorted({*self._refused, *refused_nodes(self._context)}):
             return (
@@ -228,12 +227,7 @@ class Founding:
             )
         holders = self._known.hosts(driver.kind)
         statuses = self._machine.peers.statuses
-        present = set()
-        for host, status in statuses.items():
-            if status.has_unmerged_states or (self._is_early and status.roster is not None):
-                present.add(host)
-        absent = sorted({*(holders or ()), *self._holders} - present)
-        if absent and not record.generation:  # Otherwise 0.2.0 has given up that roster for a host of 0.1.0.
+        if absent := self._absent_holders():
             return (
                 f"the states were last on {', '.join(absent)}. Start these hosts with their data directories, or "
                 f"fix the network{advice(driver, absent, lost_disks=statuses)}"
@@ -244,6 +238,31 @@ class Founding:
                 "has refused a node for its release can't say, until that node is upgraded: see its log"
             )
         return self._missing_majority()
+
+    def _absent_holders(self) -> list[str]:
+        if self._machine.record.generation:  # 0.2.0 has given up that roster for a host of 0.1.0.
+            return []
+        present = set()
+        for host, status in self._machine.peers.statuses.items():
+            if status.has_unmerged_states or (self._is_early and status.roster is not None):
+                present.add(host)
+        holders = self._known.hosts(self._driver.kind) or ()
+        return sorted({*holders, *self._holders} - present)
+
+    @property
+    def knows_roster(self) -> bool:
+        """Whether this host or another living one has a roster."""
+        statuses = self._machine.peers.statuses.values()
+        return self._machine.record.roster is not None or any(status.roster is not None for status in statuses)
+
+    def loss(self) -> str | None:
+        """Say what to do if the cluster remembers saved states, but no living host has them."""
+        if self.knows_roster or not (absent := self._absent_holders()):
+            return None
+        return (
+            f"The states of {self._driver.kind!r} were last on {', '.join(absent)}. Start these hosts with their data "
+            f"directories. If their disks are gone for good, run: {forget_command(self._driver)}"
+        )
 
     def awaited(self) -> list[str]:
         """The nodes that may have states, as far as this host knows."""

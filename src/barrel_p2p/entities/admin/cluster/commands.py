@@ -16,7 +16,7 @@ from msgspec import Struct
 from barrel_p2p.entities.admin import files, wire
 from barrel_p2p.entities.admin.backup import KindRestore, Observer, paged, write_kind
 from barrel_p2p.entities.admin.backup_file import Writer
-from barrel_p2p.entities.admin.cluster import archive
+from barrel_p2p.entities.admin.cluster import archive, gaps
 from barrel_p2p.entities.admin.cluster.archive import Archive
 from barrel_p2p.entities.admin.cluster.pausing import Pause
 from barrel_p2p.entities.admin.cluster.survey import Cluster, survey
@@ -24,10 +24,8 @@ from barrel_p2p.entities.admin.files import OpenFile, Place
 from barrel_p2p.entities.admin.service import AT_ONCE, StateAdmin
 from barrel_p2p.entities.admin.together import together
 from barrel_p2p.entities.keys import LAYOUT_ROW
-from barrel_p2p.errors import Refused
-from barrel_p2p.maps.service import stored_name
+from barrel_p2p.errors import Refused, StateUnavailable
 from barrel_p2p.support.blocks import asynccontextmanager
-from barrel_p2p.support.platform.shell import quoted
 from barrel_p2p.support.slices import batched
 from barrel_p2p.term.types import Atom
 
@@ -82,6 +80,15 @@ class PartObserver(Observer):
         self._progress.skipped(self._part, key)
 
 
+class _Doubting(PartObserver):
+    def __init__(self, part: Part, progress: Progress, pause: Pause, doubts: gaps.Doubts) -> None:
+        super().__init__(part, progress, pause)
+        self._doubts = doubts
+
+    def unavailable(self, error: StateUnavailable) -> None:
+        self._doubts.add(f"the kind {self._part.name!r} can't be read: {error}")
+
+
 class _Releasing(PartObserver):
     def advanced(self, done: int, total: int | None) -> None:
         """All data is stored, so a reminder that runs early does no harm."""
@@ -94,50 +101,43 @@ class _Releasing(PartObserver):
 async def back_up(
     admin: StateAdmin, node: Atom, target: Place, progress: Progress, *, overwrite: bool, without: Collection[str] = ()
 ) -> None:
-    """``without`` names kinds and maps that are left out."""
+    """``without`` names kinds and maps that are left out. After a doubt, a new file is written, and this raises."""
     what = "a cluster. To replace it, pass --overwrite"
     async with files.writing(admin.context.disk, target, archive.is_archive, what, overwrite=overwrite) as out:
-        cluster = await survey(admin, node)
-        _require_readable(cluster, without)
+        cluster = await survey(admin, node, accepts_lone=True)
+        doubts = gaps.Doubts(out.name if out.replaces else None)
+        if unreached := cluster.inventories[node].unreached:
+            doubts.add(f"{node} has reached none of {', '.join(unreached)}, which may have newer data")
+        else:
+            gaps.require_readable(cluster, without)
+        if out.replaces is not None and (earlier := await out.run(gaps.manifest_in, out.replaces)) is not None:
+            gaps.require_all_of(earlier, out.name, cluster, without)
         kinds = {kind: hosts for kind, hosts in cluster.kinds.items() if kind not in without}
         maps = {name: holders for name, holders in cluster.maps.items() if name not in without}
-        unused = cluster.all(lambda inventory: inventory.unused_kinds)
+        awaiting = cluster.all(lambda inventory: inventory.unused_kinds)
+        unused = [kind for kind, hosts in kinds.items() if awaiting.get(kind) == hosts]
+        for kind in unused:
+            doubts.add(f"the hosts of {kind!r} know of no initialized cluster, and their empty disks prove nothing")
         pause = Pause(admin, cluster, is_restore=False)
         async with _creating(out, kinds, maps) as parts, pause.held(progress.waiting):
             for kind, hosts in kinds.items():
                 part, count = Part("kind", kind), 0
                 async with _member(out, parts, archive.kind_member(kind)) as member:
-                    if unused.get(kind) == hosts:  # Its store would not answer.
+                    if kind in unused:  # Its store would not answer.
                         await out.run(_write_empty, member, kind)
                     else:
-                        count = await write_kind(
-                            admin, kind, hosts[0], out, member, PartObserver(part, progress, pause)
-                        )
+                        seen = _Doubting(part, progress, pause, doubts)
+                        count = await write_kind(admin, kind, hosts[0], out, member, seen)
                 progress.finished(part, count, 0)
             tables = {Part("map", name): holders[0] for name, holders in maps.items()} | {REMINDERS: node}
             for part, holder in tables.items():
-                # The last reminders may have written to it on any node.
-                await admin.ask_node(holder, wire.SyncTable(part.table, tuple(map(str, cluster.runners))))
+                if not unreached:  # The last reminders may have written to it on any node.
+                    await admin.ask_node(holder, wire.SyncTable(part.table, tuple(map(str, cluster.runners))))
                 async with _member(out, parts, archive.table_member(part.table)) as member:
                     count = await _read_table(admin, holder, part, out, member, PartObserver(part, progress, pause))
                 progress.finished(part, count, 0)
             await pause.confirm()
-
-
-def _require_readable(cluster: Cluster, without: Collection[str]) -> None:
-    for kind in cluster.all(lambda inventory: inventory.saved_kinds):
-        if kind not in cluster.kinds and kind not in without:
-            raise Refused(
-                f"the kind {kind!r} has saved states, but no living node hosts it. Start its hosts. If your program no "
-                f"longer has that kind, pass --without {quoted(kind)}"
-            )
-    settled = {stored_name(name) for name in (*cluster.maps, *without)}.union(without)
-    for name, nodes in cluster.all(lambda inventory: inventory.closed_maps).items():
-        if name not in settled:
-            raise Refused(
-                f"{nodes[0]} has a file of the map {name!r}, but no member has that map open with persist=True. Open "
-                f"it. If your program no longer has that map, call node.maps.delete, or pass --without {quoted(name)}"
-            )
+    doubts.require_none()
 
 
 @asynccontextmanager

@@ -118,6 +118,8 @@ class Member:
             saved_kinds=tuple(self._known.kinds()),
             maps=() if is_client else tuple(self._maps.persistent()),
             closed_maps=() if is_client else tuple(self._maps.only_on_disk()),
+            deleted_maps=self._maps.deletions.review(),
+            unreached=tuple(self._joining.unreached_peers),
         )
 
     def _runners(self) -> set[str]:

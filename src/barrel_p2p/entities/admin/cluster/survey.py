@@ -49,23 +49,25 @@ class Cluster(Struct, frozen=True):
         return [Atom(name) for name in self.all(lambda inventory: inventory.runners)]
 
 
-async def survey(admin: StateAdmin, first: Atom) -> Cluster:
+async def survey(admin: StateAdmin, first: Atom, *, accepts_lone: bool = False) -> Cluster:
+    """``accepts_lone``: after some patience, a node counts as all of its cluster if it has reached no other."""
     context = admin.context
     deadline = context.now() + PATIENCE_S
     while True:
+        is_last = context.now() >= deadline
         try:
-            return await _survey_once(admin, first)
+            return await _survey_once(admin, first, accepts_lone=accepts_lone and is_last)
         except _Unsettled as error:
-            if context.now() >= deadline:
+            if is_last:
                 raise Refused(str(error)) from None
         await context.sleep(RETRY_S)
 
 
-async def _survey_once(admin: StateAdmin, first: Atom) -> Cluster:
+async def _survey_once(admin: StateAdmin, first: Atom, *, accepts_lone: bool) -> Cluster:
     inventories = {first: await _ask(admin, first, is_needed=True)}
     if first not in inventories[first].members:
         raise Refused(f"{first} is a client: name a member of the cluster")
-    if not inventories[first].is_ready:
+    if not (inventories[first].is_ready or (accepts_lone and inventories[first].unreached)):
         raise _Unsettled(f"{first} has not joined its cluster, so it can't know all saved data. Check its log")
     while True:
         named = {Atom(node) for each in inventories.values() for node in (*each.members, *each.runners)}

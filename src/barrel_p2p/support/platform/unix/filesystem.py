@@ -27,6 +27,13 @@ def open_to_read(path: Path) -> int:
     return os.open(path, os.O_RDONLY | os.O_NONBLOCK)
 
 
+def open_to_write(path: Path) -> int:
+    """Open a pipe or a device. A named pipe without a reader fails with ENXIO, and doesn't wait."""
+    descriptor = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
+    os.set_blocking(descriptor, True)
+    return descriptor
+
+
 def open_private(path: Path, *, follow_links: bool = True) -> int:
     """Open a file to read and write. If it is missing, create it for this user only."""
     return os.open(path, os.O_RDWR | os.O_CREAT | (0 if follow_links else os.O_NOFOLLOW), _PRIVATE_FILE)

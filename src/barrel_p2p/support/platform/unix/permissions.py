@@ -21,6 +21,11 @@ def other_owner(file: Path | int) -> str | None:
     return None if owner == os.geteuid() else _user_name(owner)
 
 
+def foreign_owner(status: os.stat_result) -> str | None:
+    """The name of the owner of a file or a link. None if that is this user or root."""
+    return None if status.st_uid in (os.geteuid(), 0) else _user_name(status.st_uid)
+
+
 def untrusted_owner(path: Path) -> Exposure | None:
     """Check that a directory doesn't belong to another user. The cause is that user's name.
 

@@ -46,6 +46,10 @@ def open_to_read(path: Path) -> int:
     return _open(path, win32file.GENERIC_READ, win32file.OPEN_EXISTING)
 
 
+def open_to_write(path: Path) -> int:
+    return os.open(path, os.O_WRONLY | os.O_BINARY)
+
+
 def open_private(path: Path, *, follow_links: bool = True) -> int:
     flags = 0 if follow_links else win32file.FILE_FLAG_OPEN_REPARSE_POINT
     return _open(path, _READ_WRITE, win32file.OPEN_ALWAYS, flags, private=True)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import functools
 import msvcrt
+import os
 import sys
 from contextlib import closing
 from pathlib import Path
@@ -54,6 +55,11 @@ def other_owner(file: Path | int) -> str | None:
     """The files that an elevated program creates belong to the administrators, so those count as this user's."""
     owner = _owner(_security(file))
     return None if _is_trusted(owner) else _name(owner)
+
+
+def foreign_owner(status: os.stat_result) -> str | None:
+    """The status has no owner here. By default, only administrators can create a symbolic link."""
+    return None
 
 
 def untrusted_owner(path: Path) -> Exposure | None:
