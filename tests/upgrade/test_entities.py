@@ -87,9 +87,9 @@ class Hosts:
         for lines in program.ask("conversations"):
             assert {life: [line for writer, line in lines if writer == life] for life in expected} == expected
 
-    def check(self):
+    def check(self, *expected):
         self.check_states(next(iter(self.running.values())))
-        away = ("WARNING barrel_p2p.connect ", "WARNING barrel_p2p.membership ")
+        away = ("WARNING barrel_p2p.connect ", "WARNING barrel_p2p.membership ", *expected)
         complaints = [line for program in self._programs for line in program.complaints() if not line.startswith(away)]
         assert complaints == []
 
@@ -198,7 +198,7 @@ def test_a_stopped_cluster_of_0_1_0_starts_upgraded_and_the_host_with_the_oldest
     block_until(lambda: is_refused(first, "the states were last on"), 60)
     for other in others:  # their programs take their time before they register the kind
         other.ask("host", {})
-    hosts.check()
+    hosts.check("WARNING barrel_p2p.start ")  # The first host says why it waits, if the others are slow to start.
 
 
 def test_an_upgraded_seed_serves_its_own_states_while_it_looks_for_former_peers(hosts):
