@@ -14,13 +14,14 @@ from barrel_p2p.support.shown import printable, shown
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.former_keys import former_key, warn_of_changed_key
 from barrel_p2p.term.keys import key_bytes, term_key
-from barrel_p2p.term.size import fits, size_within
+from barrel_p2p.term.size import fits, is_huge, size_within
 from barrel_p2p.term.texts import text_if_valid
 from barrel_p2p.term.types import Atom
 
 AROUND_KEY: Final = 3  # The levels of nesting that a ``view`` message adds around a key.
 MAX_TEXT: Final = 200  # The most characters of a key or an error in a report.
 MAX_KEY: Final = 4096  # The largest key in bytes, as in a map.
+_TOO_LARGE: Final = f"the key of an entity takes at most {MAX_KEY} bytes"
 LAYOUT_ROW: Final = b"\0layout"  # No key has this row. It has a state if the kind has records.
 
 
@@ -37,12 +38,16 @@ class Key:
     def __init__(self, term: Any) -> None:
         """Raises ValueError for a term that has no hash that all nodes share, or is too large."""
         self.term = term
+        is_short_text = term.__class__ is str and len(term) * 4 < MAX_KEY
+        is_small = is_short_text or fits(term, MAX_KEY)
+        if not is_small and is_huge(term, MAX_KEY):  # Hashing it would block the node.
+            raise ValueError(_TOO_LARGE)
         self.id: Hashable = term_key(term)
         self._part: int | None = None
-        if not (term.__class__ is str and len(term) * 4 < MAX_KEY):
+        if not is_short_text:
             self._part = rendezvous.partition(term, PARTS)
-            if not fits(term, MAX_KEY):
-                raise ValueError(f"the key of an entity takes at most {MAX_KEY} bytes")
+            if not is_small:
+                raise ValueError(_TOO_LARGE)
             size_within(term, AROUND_KEY)
             warn_of_changed_key(term)
 
@@ -74,7 +79,11 @@ def id_of(name: Any) -> tuple[str, Hashable]:
     if not isinstance(name, tuple) or len(name) != 2 or not isinstance(name[0], str):
         raise ConfigError(f"the name of an entity is (kind, key), not {name!r:.200}: use entity(kind, key)")
     kind, key = name
-    return kind, key.encode() if key.__class__ is str else term_key(key)
+    if key.__class__ is str:
+        return kind, key.encode()
+    if key.__class__ is not int and is_huge(key, MAX_KEY):
+        raise ValueError(_TOO_LARGE)
+    return kind, term_key(key)
 
 
 @lru_cache(maxsize=1024)

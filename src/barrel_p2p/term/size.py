@@ -64,6 +64,15 @@ def _codec_up_to(limit: int) -> Codec:
     return Codec(max_bytes=limit)
 
 
+def is_huge(term: Any, limit: int) -> bool:
+    """Whether a term takes too much memory to ``fit``. Weighing stops there, so a large one costs little."""
+    most = IN_MEMORY * limit
+    try:
+        return _codec.weigh(term, most) > most
+    except EncodeError:
+        return False
+
+
 def fits(term: Any, limit: int) -> bool:
     """Whether the encoding of a term takes at most ``limit`` bytes, and the term itself ``IN_MEMORY`` times as many.
 
