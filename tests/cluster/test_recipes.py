@@ -12,6 +12,7 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from importlib.util import find_spec
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, ClassVar
 
 import pytest
@@ -102,13 +103,18 @@ async def test_a_transfer_moves_money_once() -> None:
 
 @pytest.mark.slow
 async def test_a_cart_expires_and_a_report_is_written_within_a_day() -> None:
-    cart, reports = (await run(block("reference/reminders.md", "class Cart")))["Cart"], asyncio.Queue()
+    clock = SimpleNamespace(now=0, time=lambda: clock.now)
+    cart, reports = (await run(block("reference/reminders.md", "class Cart"), time=clock))["Cart"], asyncio.Queue()
     async with LocalCluster(1) as cluster:
         (node,) = cluster.nodes
         node.entities.register(cart)
         await run(block("reference/reminders.md", "def write_report"), node=node, save_report=reports.put)
         await cart.ref("ann", timeout=LIMIT).add("tea")
-        assert await node.entities.state(cart, "ann") == ["tea"]
+        await cart.ref("ann", timeout=LIMIT).add("jam")
+        assert await node.entities.state(cart, "ann") == (["tea", "jam"], 86_400)
+        clock.now = 86_401  # The cart has expired, and its reminder has not run yet.
+        await cart.ref("ann", timeout=LIMIT).add("milk")
+        assert await node.entities.state(cart, "ann") == (["milk"], 2 * 86_400 + 1)
         await cluster.advance(26 * 3600)
         assert await node.entities.state(cart, "ann") is None
         assert not reports.empty()

@@ -1,8 +1,8 @@
 """The entity's side of an atomic call: it answers a retry from the record, or runs the method and stores all.
 
 A method that fails may have changed the entity's attributes, so its process ends, and the next one starts from the
-record. That would make each refusal slow. So a method that has refused before gets a look at the attributes before it
-runs, and a refusal that has left them alone ends nothing.
+record. That would make each refusal slow. It would also interrupt the entity's other work. So a method gets a snapshot
+of the attributes if it has refused before, or if such work runs. A refusal that has left them alone ends nothing.
 
 A refusal promises that the call has no effect, now or later. But an earlier attempt may have left a write on a minority
 of the replicas. Only a later write rules that out (see ``Store``), so a possible retry is refused only after one.
@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -25,6 +24,7 @@ from barrel_p2p.entities.atomic.archive import Archive
 from barrel_p2p.entities.atomic.arguments import former_digests, normal_digest
 from barrel_p2p.entities.atomic.replies import Replies, outlasts_retries
 from barrel_p2p.entities.atomic.running import AtomicState, EntityProcess, Run, atomic_state, running
+from barrel_p2p.entities.atomic.snapshot import Snapshot
 from barrel_p2p.entities.atomic.wire import RETRY, CallHeader
 from barrel_p2p.entities.record.record import HOLD_S, Change, Record
 from barrel_p2p.entities.record.record import Reply as StoredReply
@@ -32,11 +32,11 @@ from barrel_p2p.entities.request import Call
 from barrel_p2p.errors import EncodeError, Refused, StaleEpoch, StateUnavailable
 from barrel_p2p.process.accepted_calls import is_awaited
 from barrel_p2p.process.reasons import SHUTDOWN
-from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.servers.methods import Method
 from barrel_p2p.servers.results import NOREPLY, Reply, Stop
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.bounded import put_newest
+from barrel_p2p.support.repeat_log import OnceLog
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.codec import is_term
 from barrel_p2p.term.former_keys import former_form, has_byte_list
@@ -45,7 +45,6 @@ log = logging.getLogger("barrel_p2p.entities")
 
 MAX_FENCED: Final = 10_000  # The most fenced tickets per kind. They take about 1 MB.
 ROOM_S: Final = 2 * wire.ACK_DELAY_S  # Living callers acknowledge their replies within this time.
-_OURS: Final = ("_loop", "key", "node")  # These attributes of an entity are the library's.
 
 
 async def stage(call: Run, change: Change) -> None:
@@ -92,7 +91,7 @@ class AtomicMethods:
     def __init__(self, context: ServiceContext) -> None:
         self._context = context
         self._has_refused: set[str] = set()
-        self._has_warned = False
+        self._once = OnceLog(log)
         # A second run was refused with these tickets. A late call of the first run must not succeed behind its back.
         self._fenced: dict[bytes, bool] = {}
 
@@ -234,9 +233,9 @@ class AtomicMethods:
 
     async def _run(self, run: Run, state: AtomicState, request: _Request) -> Any:
         entity = run.entity
-        memory = None
-        if request.method.name in self._has_refused:
-            memory = self._memory_of(entity.server)
+        before = None
+        if request.method.name in self._has_refused or entity.has_other_work():
+            before = Snapshot(self._context.codec, entity.server)
         state.run = run
         try:
             result = await run.perform(entity.run_method(request.call))
@@ -249,8 +248,11 @@ class AtomicMethods:
                 await self._store(run, request, value)
                 run.is_stored = True
                 return result
+            goes_on = result is value and self._is_unchanged(run, request, before)
+            if goes_on:
+                state.run = None  # Other tasks may save again.
             await self._note_refusal(run, request)
-            if result is value and run.ended is None and self._is_unchanged(entity, request, memory):
+            if goes_on:
                 return result
             _discard(entity, state, starts_again=True)
             return result if isinstance(result, Stop) else Stop(SHUTDOWN, value)
@@ -276,12 +278,29 @@ class AtomicMethods:
         if header.pinned_s >= HOLD_S and not header.is_first:
             put_newest(self._fenced, header.ticket, True, MAX_FENCED)
 
-    def _is_unchanged(self, entity: EntityProcess, request: _Request, memory: bytes | None) -> bool:
-        """Whether a method that has refused has certainly left its attributes alone."""
-        if entity.has_wrong_arguments(request.call):
+    def _is_unchanged(self, run: Run, request: _Request, before: Snapshot | None) -> bool:
+        """Whether a method that has refused has certainly left its entity alone. A costly restart gets a warning."""
+        entity, name = run.entity, request.method.name
+        if run.ended is None and entity.has_wrong_arguments(request.call):
             return True
-        self._has_refused.add(request.method.name)
-        return memory is not None and memory == self._memory_of(entity.server)
+        self._has_refused.add(name)
+        if before is None:
+            return False
+        changed = before.differences(Snapshot(self._context.codec, entity.server))
+        if not changed and run.ended is None:
+            return True
+        if before.opaque:
+            why = f"{', '.join(before.opaque)} can't be checked for changes. Keep such objects in the class or a module"
+        elif changed:
+            why = f"{', '.join(changed)} has changed meanwhile. Refuse before any change and any await"
+        else:
+            why = "another task has saved meanwhile. Refuse before any await"
+        interrupts = entity.has_other_work()
+        if interrupts or before.opaque:
+            harm = "interrupts its other work" if interrupts else "is slow"
+            text = "a refusal of %s restarts %s, which %s, because %s, or return a value instead"
+            self._once.warning(text, request.method.title, entity.activity, harm, why, cause=(name, interrupts))
+        return False
 
     async def _store(self, run: Run, request: _Request, value: Any) -> None:
         entity, changes = run.entity, run.changes
@@ -309,23 +328,6 @@ class AtomicMethods:
         assert entity.atomic is not None
         entity.atomic.run = run  # Other tasks must not save what the method has left.
         return entity.crash("handle_call", request.method.function, request.call.request, _fault_of(error))
-
-    def _memory_of(self, server: GenServer) -> bytes | None:
-        """Bytes that change with the attributes of a server. None if some of them can't be compared."""
-        attributes = [(name, value) for name, value in vars(server).items() if name not in _OURS]
-        has_slots = any(vars(base).get("__slots__") for base in type(server).__mro__)
-        if not has_slots:
-            with suppress(EncodeError):
-                return self._context.codec.encode(attributes)
-        if not self._has_warned:
-            self._has_warned = True
-            names = ["__slots__"] if has_slots else [f"self.{name}" for name, value in attributes if not is_term(value)]
-            text = (
-                "each refusal of an atomic method restarts its %s, which is slow, because %s can't be checked for "
-                "changes. Keep such objects in the class or the module, or return a value instead of refusing"
-            )
-            log.warning(text, server._title, ", ".join(names) or "its large state")
-        return None
 
 
 def _was_raised(result: Any) -> bool:

@@ -94,7 +94,7 @@ class HostDriver(Driver):
         self.machine = machine
         super().__init__(machine, context)
         self.kind = kind
-        self.health = Health(context, kind)
+        self.health = Health(context, kind, options.drain_timeout)
         self.make = make
         self.options = options
         self._router = router

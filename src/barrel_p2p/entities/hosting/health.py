@@ -96,6 +96,14 @@ class Activity(Subject):
         self.health.report("blocking", self.key, method, f"blocked the event loop for {seconds:.1f} s", line)
 
 
+class _Beside(Struct):
+    """A reminder that runs beside the other messages of its entity."""
+
+    name: str
+    task: asyncio.Task[Any]
+    began: float
+
+
 class _Saving(Struct, gc=False):
     """A part of ``Health``. ``contextmanager`` would cost several times as much."""
 
@@ -122,7 +130,7 @@ class _Saving(Struct, gc=False):
 class Health:
     """The health of one kind on this host."""
 
-    def __init__(self, context: ServiceContext, kind: str) -> None:
+    def __init__(self, context: ServiceContext, kind: str, drain_timeout: float) -> None:
         self.kind = kind
         self._context = context
         self._telemetry = context.telemetry
@@ -133,6 +141,8 @@ class Health:
         self._methods: dict[str, _Method] = {}  # These are marked methods and callbacks, so their number is bounded.
         self._busy: dict[Activity, ServerLoop] = {}  # These entities run a callback. The oldest comes first.
         self._watch = StuckWatch(context.runtime, STUCK_S, self._running, self._warn_stuck)
+        self._beside: dict[Activity, _Beside] = {}  # These entities run a concurrent reminder. The oldest comes first.
+        self._reminder_watch = StuckWatch(context.runtime, drain_timeout, self._reminders, self._warn_of_reminder)
         self._is_stopping = False
         self._is_stopped = False
         self.has_run_reminders = False
@@ -156,6 +166,7 @@ class Health:
     def stop(self) -> None:
         self._is_stopped = True
         self._watch.close()
+        self._reminder_watch.close()
         self._problems.stop()
 
     # --- calls --------------------------------------------------------------------------------------------------------
@@ -190,6 +201,19 @@ class Health:
         """The call goes on in a task, and no longer holds up its key."""
         span = self._leave(activity)
         task.add_done_callback(partial(self._task_ended, activity.method, activity.began, span))
+
+    def reminder_runs_beside(self, activity: Activity, task: asyncio.Task[Any]) -> None:
+        """It holds up no calls, so it counts as stuck only after its ``drain_timeout``."""
+        self._beside.pop(activity, None)
+        self._beside[activity] = _Beside(activity.reminder, task, activity.began)
+        task.add_done_callback(partial(self._reminder_ended, activity))
+        if not self._reminder_watch.is_on:
+            self._reminder_watch.start()
+        self.runs_beside(activity, task)
+
+    def _reminder_ended(self, activity: Activity, task: asyncio.Task[Any]) -> None:
+        if activity in self._beside and self._beside[activity].task is task:  # The next one may have begun.
+            del self._beside[activity]
 
     def _end(self, activity: Activity, outcome: str, result: Any) -> None:
         if activity in self._busy:
@@ -390,6 +414,10 @@ class Health:
             if activity.method.name == REMINDER:
                 detail = f"{text_of(activity.reminder)}: {detail}"
             stuck.append(Problem("stuck", activity.key, activity.method.name, detail, now - age, now))
+        for activity, age in islice(self._reminder_watch.stuck(), MAX_STUCK):
+            reminder = self._beside[activity]
+            detail = f"{text_of(reminder.name)}: waits at {stack_of(reminder.task.get_coro())[-1].rpartition('/')[2]}"
+            stuck.append(Problem("stuck", activity.key, REMINDER, detail, now - age, now))
         return stuck + self._problems.listed()
 
     def count_stuck(self) -> int:
@@ -422,6 +450,19 @@ class Health:
         stack = "\n".join(_waits_at(entity))
         arguments = (activity.callback(), self._clock() - activity.began, entity.process.queued, advice, stack)
         self._problems.log("stuck", activity.key, method, Line(logging.WARNING, text, arguments))
+
+    def _reminders(self) -> Iterator[tuple[Activity, float]]:
+        return ((activity, reminder.began) for activity, reminder in self._beside.items())
+
+    def _warn_of_reminder(self, activity: Activity) -> None:
+        reminder = self._beside[activity]
+        text = (
+            "has been in handle_reminder(%s) for %.0f s, so a stop would interrupt it. Give its waits a timeout, or "
+            "raise drain_timeout. `barrel entities restart` ends it. It waits at\n%s"
+        )
+        stack = "\n".join(stack_of(reminder.task.get_coro()))
+        arguments = (text_of(reminder.name), self._clock() - reminder.began, stack)
+        self._problems.log("stuck", activity.key, REMINDER, Line(logging.WARNING, text, arguments, reminder.name))
 
 
 def _method_name(entity: ServerLoop, name: str) -> str:
