@@ -109,3 +109,48 @@ async def test_a_reminder_that_outlasts_its_drain_timeout_is_named_while_it_runs
     assert not await problems()
     (line,) = (line.text for line in world.log if "report.pdf" in line.text)
     assert "handle_reminder('step')" in line and "test_running_jobs.py:" in line
+
+
+class Report(Entity):
+    kind = "report"
+    idle_timeout = 2
+    load = None
+
+    async def init(self, key, state=None):
+        if state:
+            await Report.load(self.node.name)
+
+    @method(atomic=True)
+    async def submit(self):
+        await self.save("huge")
+        await self.remind_after("render", 10)
+
+    async def handle_reminder(self, name):
+        Job.runs.append(attempt())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("fault", "number"), [("kills its host", 4), ("raises", 1)])
+@story
+async def test_only_an_init_that_kills_its_host_counts_for_the_reminder(world, runs, monkeypatch, fault, number):
+    async def load(name):
+        if len(faults) < 3:
+            faults.append(world.hosts[name])
+            if fault == "raises":
+                raise OSError("the archive is away")
+            await asyncio.Future()
+
+    faults = []
+    monkeypatch.setattr(Report, "load", load)
+    hosts = await world.cluster(3, lambda node: node.entities.register(Report))
+    await hosts[0].run(Report.ref("bad", timeout=60).submit)
+    for count in range(3):
+        await world.until(lambda count=count: len(faults) > count, 120)
+        host = faults[count]
+        if fault == "raises":
+            await host.stop()
+        else:
+            host.kill()
+        await host.start()
+    await world.until(lambda: runs, 120)
+    assert runs == [number]

@@ -32,6 +32,7 @@ from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.record.waits import StoreWaits
 from barrel_p2p.entities.reminders.alarms import Alarms
 from barrel_p2p.entities.reminders.own import OwnReminders, may_remind
+from barrel_p2p.entities.reminders.waking import Waking
 from barrel_p2p.entities.routing.probes import Pongs
 from barrel_p2p.entities.routing.router import Router
 from barrel_p2p.entities.routing.routes import Moved
@@ -113,7 +114,10 @@ class HostDriver(Driver):
         self.holds = Holds(context, router.acks, self.edit)
         self.reminders = OwnReminders(states, self.migration, self.health, self.holds)
         self.atomic = AtomicMethods(context)
-        self.alarms = Alarms(states, machine.views, self.edit, self.holds, self.health.reminder_done, self._own_record)
+        self.waking = Waking(context, self.edit, self.has_process, self.health.reminder_crashed)
+        self.alarms = Alarms(
+            states, machine.views, self.edit, self.holds, self.waking, self.health.reminder_done, self._own_record
+        )
         states.due_changed = self.alarms.written
         states.layout.on_records.append(self.alarms.search)
         if may_remind(make) or has_atomic_methods(make):

@@ -15,7 +15,7 @@ from collections.abc import Callable, Container
 from contextvars import Context
 from functools import partial
 from heapq import heapify, heappop, heappush
-from typing import Any, Final
+from typing import Final
 
 from msgspec import Struct
 
@@ -28,6 +28,7 @@ from barrel_p2p.entities.record import record as records
 from barrel_p2p.entities.record.record import Edit, Record, Reminder, ReminderId
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.reminders.attempts import RETRY, retry_ms
+from barrel_p2p.entities.reminders.waking import Waking
 from barrel_p2p.entities.request import REMIND
 from barrel_p2p.errors import CallError, StaleEpoch, StateUnavailable
 from barrel_p2p.process.call import GEN_CALL, gen_call
@@ -71,6 +72,7 @@ class Alarms:
         views: Views,
         edit: Edit,
         holds: Holds,
+        waking: Waking,
         removed: Callable[[Key, str], None],
         known: Callable[[bytes], Record | None],
     ) -> None:
@@ -79,6 +81,7 @@ class Alarms:
         self._views = views
         self._edit = edit
         self._holds = holds
+        self._waking = waking
         self._removed = removed
         self._known = known
         self._times: dict[bytes, int] = {}  # by row
@@ -288,7 +291,7 @@ class Alarms:
     async def _run_reminders(self, row: bytes, record: Record) -> None:
         """Each reminder has its own backoff, so one that keeps failing doesn't stop the others of its key."""
         context, reminders = self._context, record.reminders
-        to = entity(self._states.kind, context.codec.decode_stored(record.key) if record.key else term_of(row))
+        key = Key(context.codec.decode_stored(record.key) if record.key else term_of(row))
         before = self._take_failures(row, reminders)
         failures = {name: each for name, each in before.items() if _has(record, each.reminder)}
         later: list[int] = []
@@ -299,7 +302,7 @@ class Alarms:
                 later.append(due_ms)
                 continue
             began = context.now()
-            if await self._call_in_turn(row, to, name, reminder):
+            if await self._call_in_turn(row, key, name, reminder):
                 failures.pop(name, None)
                 continue
             backoff_s = RETRY.after(0 if failure is None else failure.backoff_s)
@@ -315,27 +318,32 @@ class Alarms:
         if later:
             self._add(row, min(later))
 
-    async def _call_in_turn(self, row: bytes, to: Any, name: str, reminder: Reminder) -> bool:
+    async def _call_in_turn(self, row: bytes, key: Key, name: str, reminder: Reminder) -> bool:
         """The suspects of crashes take turns. A reminder with a note needs none, because its crash is only counted."""
+        if reminder.runner and key.row() == row and await self._waking.count_crash(key, name, reminder):
+            return True
         level = suspicion(reminder.crashes)
         if level is None or reminder.runner:
-            return await self._call(to, name)
+            return await self._call(key, name)
         turns, timer = self._turns[level], ("turn", row)
         self._make_way(row)
         await turns.acquire()
         self._timers.start(timer, TURN_S, turns.release)
         try:
-            return not self._is_ours(row) or await self._call(to, name)
+            return not self._is_ours(row) or await self._call(key, name)
         finally:
             if timer in self._timers:
                 self._timers.cancel(timer)
                 turns.release()
 
-    async def _call(self, to: Any, name: str) -> bool:
+    async def _call(self, key: Key, name: str) -> bool:
+        self._waking.names[key.id] = name
         try:
-            await gen_call(GEN_CALL, to, (REMIND, name), None, self._context.runtime)
+            await gen_call(GEN_CALL, entity(self._states.kind, key.term), (REMIND, name), None, self._context.runtime)
         except CallError:  # The entity has reported it, or its node has died.
             return False
+        finally:
+            self._waking.names.pop(key.id, None)
         return True
 
 
