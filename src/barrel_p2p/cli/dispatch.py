@@ -19,7 +19,7 @@ from barrel_p2p.support.platform.shell import quoted
 from barrel_p2p.support.shown import printable
 
 
-def run(words: list[str], modules: Mapping[str, str], *, imported: Callable[[], None], is_program: bool) -> int:
+def run(words: list[str], modules: Mapping[str, str], *, imported: Callable[[], None], is_program: bool = False) -> int:
     """Run the command that ``words`` begin with, and return its exit status.
 
     Args:

@@ -1,6 +1,7 @@
 """The five rules of ``docs/reference/atomic.md``."""
 
 import asyncio
+import threading
 from collections import namedtuple
 from dataclasses import field, make_dataclass
 
@@ -308,7 +309,7 @@ async def test_returning_stop_without_a_reply_commits(world, reason):
 @story
 async def test_an_attribute_that_makes_refusals_slow_is_named_once(world, monkeypatch):
     async def init(self, key, state=None):
-        self.count, self.lock = 0, asyncio.Lock()
+        self.count, self.lock = 0, threading.Lock()
 
     monkeypatch.setattr(Stock, "init", init)
     host = await shop(world)
