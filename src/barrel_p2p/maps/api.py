@@ -39,6 +39,7 @@ class Maps:
         *misplaced: Never,
         validator: Validator | None = None,
         persist: bool = False,
+        ttl_ms: int | None = None,
         prune_on_peer_down: bool = False,
         tombstone_ttl_ms: int = TOMBSTONE_TTL_MS,
         anti_entropy_ms: int = ANTI_ENTROPY_MS,
@@ -61,8 +62,11 @@ class Maps:
                 must be quick and always give the same answer.
             persist: Keep the map on disk, in ``data_dir/maps``. A write that returned survives the death of the
                 process.
+            ttl_ms: A key expires this long after its last write, which is at most a century. Each member uses its own
+                value. A client without one takes the longest of the members.
             prune_on_peer_down: When a node is dead (its lease has ended), forget here the keys that only it wrote.
-                Other nodes keep their copies unless they do the same.
+                Other nodes keep their copies unless they do the same. The keys also go if the node restarts within
+                its lease, unless its file has them.
             tombstone_ttl_ms: How long a removal is remembered at least. The default is that of the Erlang library.
             anti_entropy_ms: Time between two comparisons with a random neighbour, give or take a quarter. 0 turns them
                 off. The default is that of the Erlang library.
@@ -89,6 +93,7 @@ class Maps:
             max_entries,
             max_value_bytes,
             max_bytes,
+            ttl_ms,
         )
         known = self._service.opened.get(atom)
         if known is not None and options in (known[1], MapOptions()):  # a read, which any thread may make

@@ -2,6 +2,9 @@
 
 The key is a term. The value is the term ``{Value, IsFormer}``. ``IsFormer`` is true if a release up to 0.3.0 may have
 written the entry, so that a key with enums still adopts it after a restore, see ``former``.
+
+A second term follows the value: the stamp of the entry, so that a restore renews no key of a map with ``ttl_ms``. The
+entries of 0.13.0 lack it, and count as written by the restore. A member of 0.13.0 ignores it.
 """
 
 from __future__ import annotations
@@ -12,6 +15,8 @@ from typing import Any
 from barrel_p2p.errors import Refused
 from barrel_p2p.maps.former import MARK
 from barrel_p2p.maps.map import ReplicatedMap
+from barrel_p2p.replication.expiry import ExpiringState, expired_below
+from barrel_p2p.replication.hlc import successor
 from barrel_p2p.support.shown import shown
 from barrel_p2p.term.former_keys import has_byte_list
 from barrel_p2p.term.keys import is_same_term, term_key
@@ -29,34 +34,57 @@ class MapBackup:
         encode = self._codec.encode
         for entry in list(self._map._view.values()):
             is_former = not entry.stamp & MARK and has_byte_list(entry.key)
-            yield passing_on(encode, entry.key), passing_on(encode, (entry.value, is_former))
+            yield passing_on(encode, entry.key), passing_on(encode, (entry.value, is_former)) + encode(entry.stamp)
 
     def restore(self, entries: list[tuple[bytes, bytes]], *, overwrites: bool) -> tuple[int, list[bytes]]:
         """Return the number of keys that keep their values, and those of them whose values differ."""
         kept = 0
         differing = []
+        expired = self._expired_everywhere()
         with self._map._batch():
             for encoded, data in entries:
                 key = self._codec.decode(encoded)
-                value, is_former = self._codec.decode(data)
+                (value, is_former), end = self._codec.decode_prefix(data)
+                stamp = None if expired is None or end == len(data) else self._codec.decode_prefix(data, end)[0]
+                if stamp is not None and stamp < expired:
+                    continue
                 old = self._map._view.get(term_key(key))
                 if old is None or overwrites:
-                    unchecked(self._put, key, value, is_former)
+                    unchecked(self._put, key, value, is_former, stamp)
                     continue
                 kept += 1
                 if not is_same_term(self._codec.decode(passing_on(self._codec.encode, old.value)), value):
                     differing.append(encoded)
         return kept, differing
 
-    def _put(self, key: Any, value: Any, is_former: bool) -> None:
+    def _expired_everywhere(self) -> int | None:
+        """The stamp below which no member wants a value. None: the keys of this copy don't expire."""
+        opened, state = self._map, self._map._state
+        if not isinstance(state, ExpiringState) or state.ttl_ms is None:
+            return None
+        longest = max(state.ttl_ms, opened._syncing.longest_ttl(opened.name) or 0)
+        return expired_below(opened._wall_ms(), longest)
+
+    def _put(self, key: Any, value: Any, is_former: bool, stamp: int | None) -> None:
         opened = self._map
         try:
-            if is_former:
+            if stamp is not None:
+                self._put_as_of(key, value, stamp)
+            elif is_former:
                 opened._commit(opened._state.prepare_put(key, value, opened._begin_write()))
             else:
                 opened._put(key, value)
         except ValueError as error:
             raise Refused(f"the map {opened.name} refuses the key {shown(key, 200)} of the backup: {error}") from None
+
+    def _put_as_of(self, key: Any, value: Any, stamp: int) -> None:
+        """The value must win over a later write or removal of its key, so it then counts from that one."""
+        opened = self._map
+        entry = opened._state.prepare_put(key, value, opened._begin_write())
+        lowest = successor(opened._state.map.stamp_of(key)) | (stamp & MARK)
+        entry.stamp = min(entry.stamp, max(stamp, lowest))
+        opened._flushing.inherit(entry)
+        opened._commit(entry)
 
     async def catch_up(self) -> None:
         await self._map.synced()

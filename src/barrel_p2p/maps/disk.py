@@ -10,6 +10,9 @@ missing: after a power failure, if a row is damaged, or if a row could not be wr
 
 A file has the note ``behind`` until its map has caught up for the first time. A file that has lost rows gets it again.
 
+The note ``downtime`` is ``{Written, Periods}``, see ``replication.downtime``. It is written with the vector, so it also
+tells when the file was last open. For a file of 0.13.0 or earlier, the node's own row of the vector tells that.
+
 The id of a row is the ``key_bytes`` of its key. The first build of 0.1.0 made other ids under the same version, and
 its second build wrote its rows beside those. So a key may have two rows, and the removal of the key would
 delete only one. ``load`` merges all rows of a key, and then replaces them by one row with the right id. The result is
@@ -27,10 +30,12 @@ from typing import Any, Final
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.store import Notes, Rows, Step
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.errors import ConfigError, StoreError
+from barrel_p2p.errors import ConfigError, DecodeError, StoreError
 from barrel_p2p.maps.vector_notes import VECTOR_NOTE, VectorNotes
 from barrel_p2p.replication.entry import Entry
+from barrel_p2p.replication.hlc import MAX_WALL_MS, wall_ms
 from barrel_p2p.replication.map_state import MapState
+from barrel_p2p.replication.vector_wire import read_vector
 from barrel_p2p.replication.wire import delta_term
 from barrel_p2p.support.clock import Timer
 from barrel_p2p.support.slices import batched
@@ -41,6 +46,7 @@ log = logging.getLogger("barrel_p2p.maps")
 
 MAP_FORMAT: Final = Format("maps", version=1)
 BEHIND_NOTE: Final = "behind"
+DOWNTIME_NOTE: Final = "downtime"
 ROWS_AT_ONCE: Final = 100  # that are read in one step; takes one to three milliseconds
 TICK_S: Final = 30.0  # between two writes of the version vector, and two attempts at rows that the disk refused
 
@@ -68,6 +74,7 @@ class MapFile:
         self._batch: dict[bytes, Any] | None = None  # likewise, of what ``batch`` will write
         self._timer: Timer | None = None
         self._is_closed = False
+        self._has_resumed = False  # The state has the downtime of the file, so the note may be replaced.
         self.is_behind = True
 
     # --- reading ------------------------------------------------------------------------------------------------------
@@ -108,8 +115,10 @@ class MapFile:
             is_new = vector is None and not self._state.map
             with store.database(writes=False):
                 self.is_behind = is_new or store.note(BEHIND_NOTE) is not None
+                self._resume(store.note(DOWNTIME_NOTE), vector, now)
         except StoreError as error:
             self._begin_anew(error)
+            self._resume(None, vector, now)
             misplaced.clear()
             trustworthy = False
         lost = len(store.damaged) + undecodable + refused
@@ -123,6 +132,21 @@ class MapFile:
         if misplaced:
             yield from self._migrate(misplaced)
         self._tick()
+
+    def _resume(self, note: bytes | None, vector: Any, now: int) -> None:
+        """Count the time since the file was last open as downtime."""
+        open_at = [wall_ms(heard) for node, _, heard in read_vector(vector, MAX_WALL_MS) if node == self._state.node]
+        periods = None
+        with contextlib.suppress(DecodeError):  # A damaged note costs only the earlier periods.
+            match note and self._codec.decode(note):
+                case (int() as written_ms, periods):
+                    open_at.append(written_ms)
+        self._state.downtime.resume(periods, max(open_at, default=now), now)
+        self._has_resumed = True
+
+    def _downtime_notes(self) -> Notes:
+        note = self._codec.encode((self._context.wall_ms(), self._state.downtime.periods))
+        return [(DOWNTIME_NOTE, note)] if self._has_resumed else []
 
     def _migrate(self, misplaced: Mapping[bytes, Hashable]) -> Iterator[None]:
         log.info("%s: migrating %d rows of an earlier release", self._store.path, len(misplaced))
@@ -233,10 +257,10 @@ class MapFile:
 
     def _write_with_vector(self, rows: Rows, *, delete: Collection[bytes] = ()) -> None:
         if self._unwritten:
-            self._write(rows, delete=delete, notes=[(VECTOR_NOTE, None)])
+            self._write(rows, delete=delete, notes=[(VECTOR_NOTE, None), *self._downtime_notes()])
             return
         vector = self._vector  # If the write replaces the file, the new one still needs all archived rows.
-        self._write(rows, delete=delete, notes=[*vector.changes(), self._behind_note()])
+        self._write(rows, delete=delete, notes=[*vector.changes(), self._behind_note(), *self._downtime_notes()])
         vector.written()
 
     def note_caught_up(self) -> None:

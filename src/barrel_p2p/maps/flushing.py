@@ -17,6 +17,8 @@ from barrel_p2p.maps.file_checks import Answer, FileChecks
 from barrel_p2p.maps.syncing import RETRY, Syncing
 from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.entry import BUCKETS, Entry
+from barrel_p2p.replication.expiry import expired_below
+from barrel_p2p.replication.hlc import MAX_AHEAD_MS
 from barrel_p2p.replication.map_state import MapState
 from barrel_p2p.replication.receipts import EqualBuckets, MissingEntries, bucket_of
 from barrel_p2p.support.shown import shown
@@ -171,9 +173,18 @@ class Flushing:
         if (stored := await self._files.ask(member, self._name)) != "complete":
             return stored
         pending.clear()
+        expired = self._expired_on(member)
         for entry in filter(self._may_be_own, receipt.missing.values()):
-            pending.setdefault(bucket_of(entry), []).append(entry)
+            if entry.stamp >= expired or not entry.live:
+                pending.setdefault(bucket_of(entry), []).append(entry)
         return outcome
+
+    def _expired_on(self, member: Atom) -> int:
+        """The stamp below which a member may lack a value without a fault. Its clock may be somewhat ahead."""
+        ttl_ms = self._syncing.ttl_on(member, self._name)
+        if ttl_ms is None:
+            return 0
+        return expired_below(self._context.calendar.wall_ms() + min(MAX_AHEAD_MS, ttl_ms // 4), ttl_ms)
 
     def _may_be_own(self, entry: Entry) -> bool:
         """Whether an entry is a write of this node, or has replaced one. A tombstone doesn't name its writer."""
@@ -185,6 +196,8 @@ class Flushing:
             if self._state.map.find(entry.index) is entry:
                 what = f"{member} has refused the change of {shown(entry.key)} in the map {self._name}"
                 causes = "the validator of the map rejects the value, the value is too large, or the map is full"
+                if self._syncing.ttl_on(member, self._name) is not None:
+                    causes += ". Or the clocks of the two nodes differ by so much that the key has expired there"
                 raise FlushError(f"{what}: {causes}. Its log has the reason", "refused")
 
 

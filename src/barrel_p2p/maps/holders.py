@@ -3,6 +3,7 @@
 It is an ``OwnedMap`` on all nodes, with two kinds of entries::
 
     {Map, Node} => Creation                 the node has this map open
+    {Map, Node} => {Creation, TtlMs}        likewise, with ``ttl_ms``; 0.13.0 accepts and ignores that
     {0, Node}   => {Creation, Count}        the node has Count maps open
 
 The count tells a member without the map from a member of which we don't know: its entries are still under way, or it
@@ -15,13 +16,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.owned_map import EntryChanged
 from barrel_p2p.membership.peer import State
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.replication.expiry import MAX_TTL_MS
 from barrel_p2p.replication.map_state import MapFull, Put, Remove
 from barrel_p2p.term.keys import key_hash
 from barrel_p2p.term.types import Atom
@@ -51,10 +53,11 @@ class Holders:
         self._count = 0
         self._is_in_use = False
 
-    def add(self, name: Name) -> None:
+    def add(self, name: Name, ttl_ms: int | None) -> None:
+        creation = self._context.creation
         self._count += 1
         with suppress(MapFull):  # the count then doesn't fit, so other nodes ask this one
-            self._replica.write(Put(name, self._context.creation))
+            self._replica.write(Put(name, creation if ttl_ms is None else (creation, ttl_ms)))
         self._publish_count()
 
     def remove(self, name: Name) -> None:
@@ -77,6 +80,20 @@ class Holders:
         """The other living nodes that are known to have a map open."""
         return [entry.key[1] for entry in self._entries.shown(name) if entry.node != self._context.name]
 
+    def has_open(self, node: Atom, name: Name) -> bool:
+        """Whether the run of a node that has the lease is known to have a map open."""
+        entry = self._entries.state.map.entry((name, node))
+        return entry is not None and _parts_of(entry.value)[0] == self._table[node].lease_creation
+
+    def ttls(self, name: Name) -> dict[Atom, int | None]:
+        """The ``ttl_ms`` of each living member that has a map open."""
+        ttls = {entry.key[1]: _parts_of(entry.value)[1] for entry in self._entries.shown(name)}
+        return {node: ttl_ms for node, ttl_ms in ttls.items() if not self._table[node].is_client}
+
+    def longest_ttl(self, name: Name) -> int | None:
+        """Members without the option don't count, because those of 0.13.0 can't have it."""
+        return max(filter(None, self.ttls(name).values()), default=None)
+
     def lost(self, name: Name) -> list[Atom]:
         """The members that had a map open when they died or were cut off."""
         dead = [node for node in self._entries.hidden_nodes() if name in self._entries.of_node(node)]
@@ -86,6 +103,14 @@ class Holders:
         """Whether a node may have other maps than the table says."""
         entry = self._entries.state.map.entry((COUNT, node))
         return entry is None or entry.value != (self._table[node].creation, len(self._entries.of_node(node)) - 1)
+
+
+def _parts_of(value: Any) -> tuple[Any, int | None]:
+    """The creation and the ``ttl_ms`` in the entry of a map."""
+    match value:
+        case (creation, ttl_ms, *_) if 0 < ttl_ms <= MAX_TTL_MS:
+            return creation, ttl_ms
+    return value, None
 
 
 def number_of_type(name: Atom) -> int:

@@ -31,6 +31,7 @@ from typing import Any, Final, Never, NoReturn, TypeVar, overload
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import MapClosed, NotConnected, NotSynced
 from barrel_p2p.maps.disk import MapFile
+from barrel_p2p.maps.expiry import Unexpired
 from barrel_p2p.maps.file_checks import FileChecks
 from barrel_p2p.maps.flushing import Flushing
 from barrel_p2p.maps.former import FormerEntries
@@ -42,6 +43,7 @@ from barrel_p2p.process.threads import loop_only
 from barrel_p2p.process.time_slice import cooperative
 from barrel_p2p.process.watch import Watch
 from barrel_p2p.replication.entry import BUCKET_SHIFT, Entry
+from barrel_p2p.replication.expiry import ExpiringState
 from barrel_p2p.replication.map_state import MapState, Remove
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.service import Replication
@@ -88,6 +90,7 @@ class MapStatistics:
     - ``future``: The writer's clock is more than a day ahead.
     - ``removed_before``: The value was removed while the sender was away. This is no fault.
     - ``dead_node``: The map has ``prune_on_peer_down``, and the writer counts as dead. This is no fault.
+    - ``expired``: The entry is older than ``ttl_ms``. This is no fault.
     - ``no_map``, ``too_many``, ``bad_...``, ``unknown_...``: The sender is faulty, or has a newer version.
     """
 
@@ -128,6 +131,8 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         self._state = state
         self._codec = context.codec
         self._view: Mapping[Hashable, Entry] = state.map.view
+        self._unexpired: Unexpired | None = None  # It is the view once the keys have had a lifetime.
+        self._wall_ms: Callable[[], int] = context.wall_ms
         self._subscribers = Subscribers()
         self._watches: MapWatches | None = None  # until the first watch, so that writes pay nothing for them
         self._file = file
@@ -383,9 +388,9 @@ class ReplicatedMap(MutableMapping[Key, Value]):
 
     def _begin_write(self) -> int:
         """Return the time of the write."""
-        len(self._view)  # ``_check_open``, without the cost of a call
+        None in self._view  # noqa: B015 - ``_check_open``, without the cost of a call
         self._replica.check_idle()
-        return self._context.wall_ms()
+        return self._wall_ms()
 
     def _commit(self, entry: Entry) -> None:
         if self._file is not None:
@@ -452,7 +457,10 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         Raises:
             MapClosed: The map is closed already.
         """
-        return self._open_watches().watch_all(self._view)
+        return self._open_watches().watch_all(self._state.map.view, self._has_expired)
+
+    def _has_expired(self, entry: Entry) -> bool:
+        return self._unexpired is not None and self._unexpired.has_expired(entry)
 
     def _open_watches(self) -> MapWatches:
         self._check_open()
@@ -478,6 +486,8 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         self._subscribers.remove(current_process())
 
     def _changed(self, changes: Sequence[Change]) -> None:
+        if self._unexpired is not None:
+            self._unexpired.set_timer()
         if self._watches is not None:
             self._watches.changed(changes)
         if not self._subscribers:
@@ -553,6 +563,14 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         """Return the figures of this moment."""
         return MapStatistics(len(self), self._state.map.tombstones, dict(self._replica.machine.refused))
 
+    def _set_ttl(self, ttl_ms: int | None) -> None:
+        assert isinstance(self._state, ExpiringState)
+        self._state.set_ttl(ttl_ms)
+        if self._unexpired is None:
+            self._view = self._unexpired = Unexpired(self._context, self._state, self._replica)
+            self._wall_ms = self._context.calendar.wall_ms
+        self._unexpired.set_timer()
+
     def _close(self, *, by_stop: bool) -> None:
         """Close the map for the program. Its replica runs until ``_end_replica``."""
         if self._watches is not None:
@@ -563,6 +581,8 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             limit.reschedule(0)
         self._merge_inherited()
         self._announce()
+        if self._unexpired is not None:
+            self._unexpired.close()
         self._view = _Closed(self.name, by_stop=by_stop)
         if self._file is not None:
             self._file.close()
@@ -589,7 +609,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         self._replica.joiner.add_entries(writes)
 
     def _check_open(self) -> None:
-        len(self._view)
+        self._view.get(None)
 
 
 class _Items(ItemsView[Any, Any]):

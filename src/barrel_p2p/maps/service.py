@@ -25,7 +25,7 @@ from barrel_p2p.maps.disk import MAP_FORMAT, MapFile
 from barrel_p2p.maps.erlang_copies import ErlangCopies
 from barrel_p2p.maps.file_checks import FileChecks
 from barrel_p2p.maps.hand_over import HandOver
-from barrel_p2p.maps.holders import number_of_type
+from barrel_p2p.maps.holders import Name, number_of_type
 from barrel_p2p.maps.map import ReplicatedMap
 from barrel_p2p.maps.pruning import Pruning
 from barrel_p2p.maps.sharing import Shared, Sharing
@@ -36,8 +36,11 @@ from barrel_p2p.overlay.hyparview.events import Left, Notification
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.installers import Installers
 from barrel_p2p.replication.driver import ReplicaDriver
-from barrel_p2p.replication.map_state import MAX_ENTRIES, TOMBSTONE_TTL_MS, MapState
+from barrel_p2p.replication.expiry import MAX_TTL_MS, ExpiringState
+from barrel_p2p.replication.hlc import Clock, pack
+from barrel_p2p.replication.map_state import MAX_ENTRIES, OVERLAP_MS, TOMBSTONE_TTL_MS, MapState
 from barrel_p2p.replication.ormap import MAX_BYTES
+from barrel_p2p.replication.replica_events import WriterReturned
 from barrel_p2p.replication.service import Replication, check_anti_entropy
 from barrel_p2p.replication.wire import Rules
 from barrel_p2p.support.repeat_log import RepeatLog
@@ -54,7 +57,7 @@ AOPEN_S: Final = 10.0  # as long as a client waits for its contacts
 LAST_WRITES_S: Final = 4.0  # for what processes write as they end; a part of ``CLOSING_S`` in ``node/stop/steps.py``
 
 #: The reasons for which a copy refuses the entries of other nodes.
-NO_FAULTS: Final = ("removed_before", "dead_node")
+NO_FAULTS: Final = ("removed_before", "dead_node", "expired")
 REFUSALS: Final = {
     "invalid_value": "its validator rejects the value",
     "check_failed": "its validator has raised an exception",
@@ -76,6 +79,7 @@ class MapOptions(Struct, frozen=True):
     max_entries: int = MAX_ENTRIES
     max_value_bytes: int = MAX_VALUE_BYTES
     max_bytes: int = MAX_BYTES
+    ttl_ms: int | None = None
 
     def __post_init__(self) -> None:
         if self.validator is not None and not callable(self.validator):  # else each write would be refused later
@@ -87,6 +91,9 @@ class MapOptions(Struct, frozen=True):
             value = getattr(self, name)
             if value.__class__ is not int or value <= 0:
                 raise ConfigError(f"{name} must be a whole number above 0, not {value!r}", name)
+        if self.ttl_ms is not None and (self.ttl_ms.__class__ is not int or not 0 < self.ttl_ms <= MAX_TTL_MS):
+            text = f"ttl_ms must be None or a whole number from 1 to {MAX_TTL_MS}, not {self.ttl_ms!r}"
+            raise ConfigError(text, "ttl_ms")
         check_anti_entropy(self.anti_entropy_ms)
 
     def only_replaces_validator_of(self, other: MapOptions) -> bool:
@@ -120,7 +127,10 @@ class MapsService(NodeService):
         self._installers = Installers()  # of the validators
         self._overflowed: set[Atom] = set()  # the maps that have warned of it
         self._refusals = RepeatLog(log, logging.WARNING, context.runtime.loop)
-        self._sharing = Sharing(context, membership)
+        self._sharing = Sharing(context, membership, self._holder_changed)
+        self._calendar_clock = Clock()  # of the maps whose keys expire
+        self._started_ms = context.wall_ms()
+        self._has_closed_a_map = False
         self.syncing = Syncing(context, overlay, replication, membership, joining, self._sharing.holders)
         hand_over = HandOver(context, overlay, replication, membership, self._sharing.holders, self.syncing)
         self.delivery = Delivery(context, hand_over)
@@ -165,7 +175,9 @@ class MapsService(NodeService):
         try:
             if not self._is_node_ready():
                 self._awaited[name] = None
-            pruning = Pruning(self._context, self._membership) if options.prune_on_peer_down else None
+            pruning = None
+            if options.prune_on_peer_down:
+                pruning = Pruning(self._context, self._membership, self._sharing.holders, name, self._run_begins())
             state = self._new_state(name, options, pruning)
             file = None
             if options.persist:
@@ -185,9 +197,13 @@ class MapsService(NodeService):
             self.opened[name] = opened, options
             if pruning is not None:
                 self._prunings[name] = pruning
-                pruning.start(opened._replica, state.map.writers)
+                pruning.start(opened._replica, state.map)
             is_volatile = file is None or self._context.is_client  # The files of a client end with it.
-            self._sharing.add(name, Shared(opened._replica, f"map {name}", is_volatile, opened._flushing))
+            if options.ttl_ms is not None:
+                opened._set_ttl(options.ttl_ms)
+            shared = Shared(opened._replica, f"map {name}", is_volatile, opened._flushing, options.ttl_ms)
+            self._sharing.add(name, shared)
+            self._follow_ttl(name)
             self._start_catch_up(opened)
             if undelivered:
                 opened._inherit(undelivered)
@@ -196,8 +212,19 @@ class MapsService(NodeService):
             if name not in self.opened or (self.syncing.has_joined and not self.syncing.sources.of(name)):
                 self._stop_awaiting(name)
 
+    def _run_begins(self) -> int:
+        """An entry of this node that a new copy lacks is from an earlier run if it has a smaller stamp.
+
+        The stamps of two runs may overlap. That does no harm until this run has closed a map, and so lost its writes.
+        """
+        return pack(self._started_ms if self._has_closed_a_map else self._context.calendar.wall_ms() + OVERLAP_MS)
+
     def _new_state(self, name: Atom, options: MapOptions, pruning: Pruning | None) -> MapState:
-        return MapState(
+        make: Callable[..., MapState] = MapState
+        if options.ttl_ms is not None or self._context.is_client:
+            calendar_ms, calendar_clock = self._context.calendar.wall_ms, self._calendar_clock
+            make = partial(ExpiringState, ttl_ms=options.ttl_ms, calendar_ms=calendar_ms, calendar_clock=calendar_clock)
+        return make(
             self._context.name,
             self._context.wall_ms(),
             clock=self._replication.clock,
@@ -236,6 +263,7 @@ class MapsService(NodeService):
         if name not in self.opened:
             return
         closed, _ = self.opened.pop(name)
+        self._has_closed_a_map = True
         shared = self._sharing.shared[name]
         self._catching_up.pop(name).cancel()
         del self._awaited_until[name]
@@ -326,6 +354,23 @@ class MapsService(NodeService):
 
     def _replicas(self) -> dict[Atom, ReplicaDriver]:
         return {name: opened._replica for name, (opened, _) in self.opened.items()}
+
+    def _holder_changed(self, name: Name, node: Atom) -> None:
+        if isinstance(name, Atom) and name in self.opened:
+            if name in self._prunings:
+                self._prunings[name].holder_changed(node)
+            self._follow_ttl(name)
+
+    def _follow_ttl(self, name: Atom) -> None:
+        """A client without the option takes the longest of the members. It keeps that while it sees no member."""
+        opened, options = self.opened[name]
+        holders, state = self._sharing.holders, opened._state
+        if options.ttl_ms is not None or not isinstance(state, ExpiringState) or not holders.ttls(name):
+            return
+        longest = holders.longest_ttl(name)
+        if longest != state.ttl_ms:
+            opened._set_ttl(longest)
+            opened._replica.tell(WriterReturned(self._context.name))  # It may want keys that it has refused.
 
     def _complete_file(self, name: Atom) -> bool:
         opened, _ = self.opened.get(name, (None, None))

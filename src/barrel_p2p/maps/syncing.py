@@ -256,6 +256,12 @@ class Syncing:
         if not self._holders.of(name):
             await self.await_leases(name)
 
+    def ttl_on(self, member: Atom, name: Atom) -> int | None:
+        return self._holders.ttls(name).get(member)
+
+    def longest_ttl(self, name: Atom) -> int | None:
+        return self._holders.longest_ttl(name)
+
     def waiting_for(self, member: Atom) -> AbstractContextManager[None]:
         """Within this block, a silent path shows in the member's record. Nobody then waits for it twice."""
         return self._membership.paths.waiting_for(member)

@@ -38,6 +38,7 @@ REFUSED_RETRY_S: Final = 4.0  # Only an operator can end a refusal, so there is 
 
 Copy = Callable[[Any], Any]
 Read = Callable[[Entry], Any]
+HasExpired = Callable[[Entry], bool]
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,8 +81,8 @@ class MapWatches:
         feed = _KeyFeed(partial(find, key), self._read, catching_up)
         return self._of_keys.open(feed, *depends_on)
 
-    def watch_all(self, entries: Mapping[Hashable, Entry]) -> Watch[MapChange]:
-        return self._of_all.open(_ChangeFeed(entries, self._copy, self._read), None)
+    def watch_all(self, entries: Mapping[Hashable, Entry], has_expired: HasExpired) -> Watch[MapChange]:
+        return self._of_all.open(_ChangeFeed(entries, self._copy, self._read, has_expired), None)
 
     def changed(self, changes: Iterable[Change]) -> None:
         for change in changes:
@@ -139,8 +140,10 @@ class _KeyFeed(Feed[Any]):
 class _ChangeFeed(Feed[MapChange]):
     """The entries of a map, and then its changes. It keeps at most one item for each key."""
 
-    def __init__(self, entries: Mapping[Hashable, Entry], copy: Copy, read: Read) -> None:
+    def __init__(self, entries: Mapping[Hashable, Entry], copy: Copy, read: Read, has_expired: HasExpired) -> None:
         super().__init__()
+        self._has_expired = has_expired
+        self._skipped: set[Hashable] = set()  # the keys that had expired when their turn came, until their removal
         self._copy = copy
         self._read = read
         # These two copies run no Python code for an entry, so even a large map blocks the event loop only briefly.
@@ -152,7 +155,8 @@ class _ChangeFeed(Feed[MapChange]):
     def note(self, index: Hashable, change: Change) -> None:
         if not (change.put or change.removed):
             return
-        is_unread = self._initial.pop(index, None) is not None or index in self._pending
+        is_unread = self._initial.pop(index, None) is not None or index in self._pending or index in self._skipped
+        self._skipped.discard(index)
         if not is_unread and change.old is not None and change.old.live:
             self._reader_keys.setdefault(index, change.old.key)
         if change.put or index in self._reader_keys:
@@ -164,16 +168,23 @@ class _ChangeFeed(Feed[MapChange]):
     def take(self) -> MapChange | Nothing:
         for index in self._initial_order:
             entry = self._initial.pop(index, None)
-            if entry is not None:
+            if entry is not None and not self._skips(entry):
                 return MapChange(self._copy(entry.key), self._read(entry), removed=False)
         self._initial.clear()  # frees its table
-        if not self._pending:
-            return Nothing.NEW
-        _, change = self._pending.popitem(last=False)
-        entry = change.old if change.removed else change.new
-        assert entry is not None
-        key = self._key_for(entry, is_removed=change.removed)
-        return MapChange(self._copy(key), self._read(entry), change.removed)
+        while self._pending:
+            _, change = self._pending.popitem(last=False)
+            entry = change.old if change.removed else change.new
+            assert entry is not None
+            if change.removed or not self._skips(entry):
+                key = self._key_for(entry, is_removed=change.removed)
+                return MapChange(self._copy(key), self._read(entry), change.removed)
+        return Nothing.NEW
+
+    def _skips(self, entry: Entry) -> bool:
+        has_expired = self._has_expired(entry)
+        if has_expired:
+            self._skipped.add(entry.index)
+        return has_expired
 
     def _key_for(self, entry: Entry, *, is_removed: bool) -> Any:
         """A key keeps the form that the reader has. Erlang rewrites ``"a"`` as ``b"a"``, which a dict tells apart."""

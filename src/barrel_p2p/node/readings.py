@@ -31,7 +31,7 @@ MAX_PEERS: Final = 256
 MAX_NAMED: Final = MAX_SERIES // 2 - 1
 
 #: Healthy nodes refuse such entries when others stop, restart or join.
-_ROUTINE_REFUSALS: Final = frozenset({"own_entry", "removed_before", "dead_node", "copy_under_way", "late"})
+_ROUTINE_REFUSALS: Final = frozenset({"own_entry", "removed_before", "dead_node", "expired", "copy_under_way", "late"})
 
 _Number = tuple[Values, float]
 _Counts = dict[tuple[i.Instrument, Values], float]  # by instrument and direction, where it has one

@@ -7,7 +7,7 @@ it is on disk before anybody sees it. ``prepare`` makes the entry and changes no
 A tombstone is kept for ``tombstone_ttl_ms`` in any case. After that it is collected as soon as it is stable.
 No value that a stable tombstone would remove can still be under way (see ``version_vector``). It is collected at the
 latest after ``HARD_HORIZONS`` times ``tombstone_ttl_ms``, or when the tombstones take more than a quarter of
-the map. Stamps are wall times, so all this is measured by our wall clock.
+the map. Stamps are wall times, so all this is measured by our wall clock. The ``downtime`` of a copy doesn't count.
 
 A value counts as removed if the map lacks it, and the version vector says that it has been here. So no acknowledged
 write counts as removed as long as each span is true. Spans travel only between equal copies, which keeps them true.
@@ -36,8 +36,10 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from barrel_p2p.replication.crdt import Applied
+from barrel_p2p.replication.downtime import Downtime
 from barrel_p2p.replication.entry import BUCKETS, Entry, bucket_shift, put_over, size_of, tombstone
 from barrel_p2p.replication.hlc import MAX_AHEAD_MS, Clock, pack, successor
+from barrel_p2p.replication.hlc import wall_ms as wall_ms_of
 from barrel_p2p.replication.ormap import MAX_BYTES, ORMap
 from barrel_p2p.replication.past_writers import PastWriters
 from barrel_p2p.replication.vector_wire import read_past, read_vector, write_vector
@@ -160,6 +162,7 @@ class MapState:
         # The only writer of a key overrules a wrong removal, so it needs no margin.
         overlap_ms = min(OVERLAP_MS, tombstone_ttl_ms) if writer is None else 0
         self.seen = VersionVector(margin=pack(overlap_ms))
+        self.downtime = Downtime()
         self.validator = validator
         self._inner_check = None if rules is None else rules.check
         self._rules = replace(rules or Rules(), check=self._inner_check if validator is None else self._check)
@@ -400,6 +403,7 @@ class MapState:
         """Collect tombstones, and forget past writers."""
         self._advance(wall_ms)
         hard = self._hard_horizon(wall_ms)
+        self.downtime.forget_before(wall_ms_of(hard))
         if self._writer is None:
             self.archive_past(wall_ms)
             self._past_writers.forget_clients(hard)
@@ -422,8 +426,12 @@ class MapState:
         self._collected = max(self._collected, latest)
         if latest > max(before, hard):
             self._overflowed = max(self._overflowed, overflow)
-            self._on_overflow()
+            self._note_overflow(latest)
         return collected
+
+    def _note_overflow(self, latest: int) -> None:
+        """Tombstones up to the stamp ``latest`` were collected early."""
+        self._on_overflow()
 
     def _overflow_horizon(self) -> int:
         """The stamp below which tombstones must go to make room."""
@@ -434,10 +442,10 @@ class MapState:
         return self.map.tombstone_stamp(ceil(excess))
 
     def _horizon(self, wall_ms: int) -> int:
-        return pack(max(wall_ms - self._ttl, 0))
+        return pack(self.downtime.uptime_ago(wall_ms, self._ttl))
 
     def _hard_horizon(self, wall_ms: int) -> int:
-        return pack(max(wall_ms - HARD_HORIZONS * self._ttl, 0))
+        return pack(self.downtime.uptime_ago(wall_ms, HARD_HORIZONS * self._ttl))
 
     def _forget_owners(self, hard: int) -> None:
         """Where each key has one writer, entries show only while it has a lease. So its span may go with it."""

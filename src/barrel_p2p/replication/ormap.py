@@ -24,7 +24,7 @@ from msgspec import Struct, field
 from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE
 from barrel_p2p.replication.entry import BUCKET_SHIFT, BUCKETS, Entry, join, put_over, size_of, tombstone
 from barrel_p2p.replication.hlc import successor
-from barrel_p2p.replication.tombstones import TombstoneQueue
+from barrel_p2p.replication.stamp_queue import StampQueue
 from barrel_p2p.replication.version_vector import VersionVector
 from barrel_p2p.replication.wire import ENTRIES
 from barrel_p2p.term.keys import term_key
@@ -94,11 +94,12 @@ class ORMap:
         self._live: dict[Hashable, Entry] = {}
         self._dead: dict[Hashable, Entry] = {}
         # The tombstones again, by the member that owns their keys. A collection deletes the queues that are empty.
-        self._queues: defaultdict[Atom | None, TombstoneQueue] = defaultdict(TombstoneQueue)
+        self._queues: defaultdict[Atom | None, StampQueue] = defaultdict(StampQueue)
         self._buckets: defaultdict[int, dict[Hashable, Entry]] = defaultdict(dict)  # with tombstones
         self._sums = [0] * BUCKETS
         self.root = 0  # the digest of all live entries: 64 bits
         self._max = max_entries
+        self._by_age: StampQueue | None = None  # the live entries again, if they expire
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -152,6 +153,12 @@ class ORMap:
         return len(self._dead)
 
     # --- writing ------------------------------------------------------------------------------------------------------
+
+    def sort_by_age(self, queue: StampQueue) -> None:
+        """Keep all live entries in a queue from now on."""
+        self._by_age = queue
+        for entry in self._live.values():
+            queue.add(entry)
 
     def lacks_room(self, old: Entry | None, key: Any, size: int) -> str | None:
         """Why a live entry of ``size`` bytes can't take the place of ``old``: ``full`` or ``share_full``."""
@@ -281,6 +288,8 @@ class ORMap:
             self._keep_tombstone(new)
         else:
             self._live[index] = new
+            if self._by_age is not None:
+                self._by_age.add(new)
             self._bytes += new.size
             if node in self._bytes_of:
                 self._bytes_of[node] += new.size
@@ -309,6 +318,8 @@ class ORMap:
     def _subtract_live(self, entry: Entry) -> None:
         """Take a live entry out of the counts and the digests."""
         assert entry.node is not None
+        if self._by_age is not None:
+            self._by_age.discard(entry)
         self._bytes -= entry.size
         left = self._bytes_of[entry.node] = self._bytes_of[entry.node] - entry.size
         if not left:

@@ -62,6 +62,7 @@ class VersionVector:
         past: The archived rows that equal copies share.
         unshared: The archived rows that only this node needs.
         spans_forgotten: Counts the effects of ``forget``. Other nodes may still have those spans.
+        keeps_spans: False after ``give_up_spans``.
     """
 
     def __init__(self, margin: int = 0) -> None:
@@ -72,6 +73,7 @@ class VersionVector:
         self.past = Archive()
         self.unshared = Archive()
         self.spans_forgotten = 0
+        self.keeps_spans = True
 
     def covers(self, node: Atom, stamp: int, hard: int = 0) -> bool:
         """Whether the write has reached the map. ``hard`` is the hard horizon."""
@@ -91,6 +93,8 @@ class VersionVector:
 
     def advance(self, node: Atom, since: int, until: int) -> None:
         """Note that every write of ``node`` stamped from ``since`` to ``until`` has reached the map."""
+        if not self.keeps_spans and (since, until) != NOTHING:
+            return self.meet(node, until)
         mine = self._spans.get(node)
         if mine is None:
             if len(self._spans) >= MAX_WRITERS:
@@ -112,6 +116,12 @@ class VersionVector:
             self.unarchive(node)
             self._spans[node] = NOTHING
             self.spans_forgotten += 1
+
+    def give_up_spans(self) -> None:
+        """Keep only signs of life from now on, because values will go although nobody has removed them."""
+        self.keeps_spans = False
+        for node in self._spans:
+            self.forget(node)
 
     def discard(self, node: Atom) -> None:
         """Forget a writer."""

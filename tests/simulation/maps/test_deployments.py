@@ -178,6 +178,54 @@ async def test_a_file_keeps_no_keys_of_a_writer_that_has_died_meanwhile(world):
     await world.until(lambda: list(copy_of(first)) == [first.name])
 
 
+def prunes(node, **options):
+    return node.maps.open("m", prune_on_peer_down=True, **options)
+
+
+async def restart_within_the_lease(world, persist, app):
+    """Return the watcher, which has seen a key of the first run, and one that it has also written."""
+    watcher, writer = await world.cluster(2, lambda node: prunes(node, persist=persist))
+    await watcher.run(copy_of(watcher).update, shared=1)
+    await world.until(lambda: "shared" in copy_of(writer))
+    await writer.run(copy_of(writer).update, shared=2, online=3)
+    await world.until(lambda: "online" in copy_of(watcher))
+    writer.kill()
+    await writer.start(app, contact_nodes=[watcher.name])
+    return watcher, writer
+
+
+@pytest.mark.parametrize("persist", [False, True])
+@story
+async def test_the_keys_of_an_ended_run_go_unless_its_file_has_them(world, persist):
+    hosts = await restart_within_the_lease(world, persist, lambda node: prunes(node, persist=persist).update(new=4))
+    expected = {"shared": 2, "new": 4} | ({"online": 3} if persist else {})
+    await asyncio.sleep(2)
+    for _ in range(3):
+        assert [dict(copy_of(host)) for host in hosts] == [expected] * 2
+        await asyncio.sleep(7)
+
+
+@pytest.mark.parametrize("persist", [False, True])
+@story
+async def test_they_also_go_while_the_new_run_does_not_open_the_map(world, persist):
+    watcher, writer = await restart_within_the_lease(world, persist, lambda node: None)
+    await world.until(lambda: dict(copy_of(watcher)) == {"shared": 2}, within=15)
+    await writer.run(lambda: prunes(writer.node, persist=persist).update(new=4))
+    expected = {"shared": 2, "new": 4} | ({"online": 3} if persist else {})
+    await world.until(lambda: dict(copy_of(watcher)) == expected, within=5)
+
+
+@story
+async def test_a_run_that_opens_a_map_again_keeps_its_keys(world):
+    _, writer = hosts = await world.cluster(2, list_itself)
+    await asyncio.sleep(1)
+    await writer.run(writer.node.maps.close, "m")
+    await asyncio.sleep(12)
+    await writer.run(prunes, writer.node)
+    await asyncio.sleep(2)
+    assert [len(copy_of(host)) for host in hosts] == [2, 2]
+
+
 # --- a program's own CRDT ---------------------------------------------------------------------------------------------
 
 

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from barrel_p2p.replication.map_state import HARD_HORIZONS
+from harness.replication.past import DAY_S, skip_time
 from harness.stories import story
 
 pytestmark = pytest.mark.slow
@@ -29,3 +30,29 @@ async def test_tombstones_wait_for_the_hard_horizon_only_while_a_node_is_young(w
     await hosts[1].run(maps[1].pop, "late")
     assert await tombstones_after(8) == {0}, "the next version vectors are enough"
     assert not any(maps)
+
+
+def tokens(node):
+    return node.maps.open("tokens", persist=True)
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+@story
+async def test_the_time_in_which_a_node_is_down_does_not_age_its_tombstones(world, end):
+    stays, away = await world.cluster(2, tokens)
+    await away.run(tokens(away.node).update, leaked="admin", other="reader")
+    await away.stop()
+    await stays.run(tokens(stays.node).pop, "leaked")
+    for _ in range(2):  # Each weekend follows ten hours of work.
+        skip_time(world, 10 * 3600)
+        await asyncio.sleep(70)
+        await (getattr(stays, end)() or asyncio.sleep(0))
+        skip_time(world, 2 * DAY_S)
+        await stays.start()
+    await asyncio.sleep(10)
+    await away.start(contact_nodes=[stays.name])
+    await asyncio.sleep(10)
+    assert list(tokens(stays.node)) == list(tokens(away.node)) == ["other"]
+
+    skip_time(world, 5 * 3600)
+    await world.until(lambda: tokens(stays.node).statistics().tombstones == 0, within=10)

@@ -744,3 +744,35 @@ async def test_what_a_failed_backup_has_left_in_a_pipe_is_refused(world, tmp_pat
     ops.file, ops.host.disk.delay = file, 0
     with pytest.raises(ConfigError, match="damaged"):
         await ops.restore()
+
+
+@story
+async def test_a_restore_renews_no_key_of_a_map(world, tmp_path):
+    def sessions(node):
+        return node.maps.open("sessions", persist=True, ttl_ms=3600_000)
+
+    async def skip(seconds):
+        for host in world.hosts.values():
+            host.jump_clock(seconds)
+        await asyncio.sleep(1)
+        return [await host.run(dict, sessions(host.node)) for host in hosts]
+
+    hosts = await world.cluster(2, sessions, admin_nodes=ADMINS)
+    ops = await operator(world, hosts[0], tmp_path / "backup")
+    await hosts[0].run(sessions(hosts[0].node).update, old=1)
+    await skip(1800)
+    await hosts[0].run(sessions(hosts[0].node).update, new=2, removed=3)
+    await ops.back_up()
+    await hosts[0].run(sessions(hosts[0].node).pop, "removed")
+    await skip(1801)
+    await ops.restore()
+    assert await skip(0) == [{"new": 2, "removed": 3}] * 2
+
+    for host in hosts:
+        host.kill()
+        host.disk.wipe()
+    await asyncio.gather(*(host.start() for host in hosts))
+    await asyncio.sleep(20)
+    await ops.restore()
+    assert await skip(0) == [{"new": 2, "removed": 3}] * 2
+    assert await skip(1800) == [{}] * 2

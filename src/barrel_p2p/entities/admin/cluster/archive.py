@@ -8,6 +8,7 @@
 ======================== ===========================================================================================
 
 An entry of a table has the sizes of its key and of its value, in four bytes each and big-endian, and then both.
+Since version 2, the values of a map have their stamps, see ``maps.backup``.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from barrel_p2p.entities.admin.wire import Entry
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.support.blocks import contextmanager
 
-VERSION: Final = 1
+VERSION: Final = 2
 MANIFEST: Final = "barrel_p2p.json"
 MAX_MANIFEST: Final = 16 << 20  # bytes, which hold over 10,000 of the longest names
 MAX_ENTRY: Final = 1 << 30  # The most bytes of an entry of a table. No message is larger.
@@ -104,8 +105,9 @@ class Archive:
             self._archive = ZipFile(file)
             text = self._open(MANIFEST).read(MAX_MANIFEST)
             version = json.decode(text, type=_Versioned).version
-            if version != VERSION:
-                raise ConfigError(f"{name} has version {version}, and this release reads {VERSION}: use a later one")
+            if not 1 <= version <= VERSION:
+                text = f"{name} has version {version}, and this release reads 1 to {VERSION}: use a later one"
+                raise ConfigError(text)
             self.manifest = json.decode(text, type=Manifest)
 
     def kind(self, kind: str) -> backup_file.Reader:

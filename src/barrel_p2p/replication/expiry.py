@@ -1,0 +1,116 @@
+"""The state of a map with ``ttl_ms``. A value ends that long after its stamp, on each node by its own clock.
+
+An expiry sends nothing and leaves no tombstone. All that the value has replaced is older, and so has expired too. A
+copy that still offers such a value is refused.
+
+Invariant: a node never expires a key for another node. A span of a version vector says that a missing value was
+removed. That is false for a value that has expired here, and a copy with a longer lifetime would then remove it
+everywhere. So this state keeps no spans, and only tombstones keep removed values away. They last until the hard
+horizon, and at least until the values that they have removed expire.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE, Applied
+from barrel_p2p.replication.entry import Entry
+from barrel_p2p.replication.hlc import Clock, pack
+from barrel_p2p.replication.map_state import MapState
+from barrel_p2p.replication.stamp_queue import StampQueue
+from barrel_p2p.term.types import Atom
+
+MAX_TTL_MS: Final = 100 * 365 * 86_400_000  # A century keeps the timers within the range of every event loop.
+
+
+class Expire(Struct, frozen=True):
+    """Forget up to ``FORGOTTEN_AT_ONCE`` values whose time is up."""
+
+
+class ExpiringState(MapState):
+    """A map whose values may get a lifetime. It is like any other until it has a ``ttl_ms``.
+
+    Args:
+        calendar_ms: The wall time that counts from then on. A test may set it ahead, and stamps must move with it.
+        calendar_clock: Makes those stamps, so that they don't drag the node's other tables along.
+
+    Attributes:
+        by_age: The live entries, once they have had a lifetime.
+    """
+
+    def __init__(
+        self,
+        node: Atom,
+        wall_ms: int,
+        *,
+        ttl_ms: int | None,
+        calendar_ms: Callable[[], int],
+        calendar_clock: Clock,
+        **options: Any,
+    ) -> None:
+        super().__init__(node, wall_ms, **options)
+        self.ttl_ms: int | None = None
+        self.by_age = StampQueue()
+        self._calendar_ms = calendar_ms
+        self._calendar_clock = calendar_clock
+        self.set_ttl(ttl_ms)
+
+    def set_ttl(self, ttl_ms: int | None) -> None:
+        """With a longer lifetime or none, the values that other copies still have are let in again."""
+        if ttl_ms is not None and self.seen.keeps_spans:
+            self.seen.give_up_spans()
+            self.map.sort_by_age(self.by_age)
+            self._rules = replace(self._rules, check=self._check)
+            self._calendar_clock.restore(self.clock.last)
+            self.clock = self._calendar_clock
+        self.ttl_ms = ttl_ms
+
+    def expired_below(self) -> int:
+        """Values with smaller stamps have expired. Any thread may ask."""
+        return expired_below(self._calendar_ms(), self.ttl_ms)
+
+    def write(self, operation: Any, wall_ms: int) -> Applied:
+        return self._expire() if type(operation) is Expire else super().write(operation, self._time(wall_ms))
+
+    def _expire(self) -> Applied:
+        expired = self.by_age.take_below(self.expired_below(), FORGOTTEN_AT_ONCE)
+        changes = [change for entry in expired if (change := self.map.drop(entry.index)) is not None]
+        return Applied(changes=changes, forgotten=[entry.key for entry in expired])
+
+    def merge(self, delta: Any, wall_ms: int) -> Applied:
+        return super().merge(delta, self._time(wall_ms))
+
+    def restore(self, deltas: Iterable[Any], vector: Any, wall_ms: int) -> dict[str, int]:
+        return super().restore(deltas, vector, self._time(wall_ms))
+
+    def tidy(self, wall_ms: int) -> Applied:
+        """This expires values too, because a timer doesn't notice that the clock was set, or the machine has slept."""
+        applied = self._expire()
+        applied.forgotten += super().tidy(self._time(wall_ms)).forgotten
+        return applied
+
+    def _time(self, wall_ms: int) -> int:
+        return wall_ms if self.ttl_ms is None else self._calendar_ms()
+
+    def _check(self, entry: Entry) -> str | None:
+        """A copy without a lifetime offers its old values in each round, so these don't reach the validator."""
+        if entry.node is not None and entry.stamp < self.expired_below():
+            return "expired"
+        return super()._check(entry)
+
+    def _hard_horizon(self, wall_ms: int) -> int:
+        hard = super()._hard_horizon(wall_ms)
+        return hard if self.ttl_ms is None else min(hard, self.expired_below())
+
+    def _note_overflow(self, latest: int) -> None:
+        if latest >= self.expired_below():  # Otherwise the removed values have expired anyway.
+            super()._note_overflow(latest)
+
+
+def expired_below(wall_ms: int, ttl_ms: int | None) -> int:
+    """The lowest stamp of a value that is alive at a time."""
+    return 0 if ttl_ms is None else pack(max(wall_ms - ttl_ms + 1, 0))
