@@ -41,7 +41,7 @@ from harness.samples import seeds
 from harness.stories import story
 
 
-@dataclass
+@dataclass(frozen=True)
 class Config:
     models: list[str]
 
@@ -121,14 +121,15 @@ async def test_a_change_that_is_undone_gives_no_item(node):
 
 
 @on_a_node
-async def test_a_reader_may_change_its_items(node):
+async def test_no_reader_changes_the_state_through_its_items(node):
     settings = node.maps.open("settings")
     settings["x"] = Config(["v1"])
     node.registry.register("x", meta={"models": ["v1"]})
     node.groups.join("x")
     key, services, group, _, changes, _ = all_watches(node)
-    (await anext(key)).models.clear()
-    (await anext(changes)).value.models.clear()
+    for config in await anext(key), (await anext(changes)).value:
+        with pytest.raises(TypeError, match="read-only"):
+            config.models.clear()
     (await anext(services))[0].meta["models"].clear()
     (await anext(group)).clear()
     assert settings["x"].models == node.registry.lookup("x")[0].meta["models"] == ["v1"]

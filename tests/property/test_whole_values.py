@@ -45,7 +45,7 @@ class Colour(enum.Enum):
     BLUE = "blue"
 
 
-@dataclass
+@dataclass(frozen=True)
 class Order:
     part: Any
     status: Status | None = None
@@ -61,7 +61,7 @@ class Frozen:
     part: Any
 
 
-class Record(msgspec.Struct):
+class Record(msgspec.Struct, frozen=True):
     part: Any
 
 
@@ -71,25 +71,25 @@ class Pair(NamedTuple):
 
 
 @sendable("Whole.Parcel")
-@dataclass
+@dataclass(frozen=True)
 class Parcel:
     part: Any
     cents: int
     postage: int
 
     def __post_init__(self):
-        self.cents += self.postage
-        self.is_free = not self.cents
+        object.__setattr__(self, "cents", self.cents + self.postage)
+        object.__setattr__(self, "is_free", not self.cents)
 
 
 @sendable("Whole.Attrs")
-@attrs.define
+@attrs.frozen
 class Attrs:
     part: Any
 
 
 @sendable("Whole.Model")
-class Model(pydantic.BaseModel):
+class Model(pydantic.BaseModel, frozen=True):
     name: str
     sizes: list[int]
 
@@ -117,7 +117,7 @@ class Case(NamedTuple):
 
 
 def with_attribute(value, name="extra"):
-    setattr(value, name, 1)
+    object.__setattr__(value, name, 1)
     return value
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import argparse
 import json
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from itertools import chain, repeat, starmap
 from typing import Any, Final
 
 from barrel_p2p import Atom, FlushError, Refused
@@ -16,6 +17,7 @@ from barrel_p2p.maps.map import ReplicatedMap
 from barrel_p2p.maps.service import MapsService
 from barrel_p2p.node.node import Node
 from barrel_p2p.term.keys import term_key
+from barrel_p2p.term.types import STRUCT
 
 _NOTATION: Final = """
 
@@ -94,6 +96,8 @@ def _value_of(copy: ReplicatedMap, key: Any) -> Any:
 async def _change(node: Node, copy: ReplicatedMap, key: Any, value: Any) -> Atom | None:
     """Set or remove a key. Return the member that has confirmed the change, or None if there was nothing to change."""
     is_unchanged = _are_equal(copy.get(key, _ABSENT), value)
+    if value is not _ABSENT and key in copy:
+        _require_same_classes(copy, key, value)
     _write(copy, key, value)
     try:
         await copy.flush()
@@ -107,6 +111,37 @@ async def _change(node: Node, copy: ReplicatedMap, key: Any, value: Any) -> Atom
     finally:
         node._service(MapsService).close(copy.name, delivers=False)  # A change that has failed must not arrive later.
     return copy._flushing.member
+
+
+def _require_same_classes(copy: ReplicatedMap, key: Any, value: Any) -> None:
+    """The readers of an object would fail on JSON in its place."""
+    old = copy[key]
+    name = _class_name(old)
+    if name is None or name == _class_name(value):
+        name = _class_lost_within(old, value)
+    if name is not None:
+        raise Refused(
+            f"the value of {show(key)} has an object of the class {name}, and its readers would fail on another type. "
+            f"Edit the present value and put that, or delete the key first:\n{show(old)}"
+        )
+
+
+def _class_name(value: Any) -> Atom | None:
+    """The command imports no class of the program, so each object is a struct here."""
+    pairs = value.items() if isinstance(value, Mapping) else ()
+    return next((name for key, name in pairs if type(key) is type(name) is Atom and key == STRUCT), None)
+
+
+def _class_lost_within(old: Any, new: Any) -> Atom | None:
+    """The class of an object that a plain map would replace. Any other part may be meant, such as null."""
+    pairs: Iterable[tuple[Any, Any]] = ()
+    if isinstance(old, Mapping) and isinstance(new, Mapping):
+        if _class_name(old) is not None and _class_name(new) is None:
+            return _class_name(old)
+        pairs = [(old[key], new[key]) for key in new if key in old]
+    elif isinstance(old, list | tuple) and isinstance(new, list | tuple) and old:
+        pairs = zip(chain(old, repeat(old[-1])), new, strict=False)
+    return next(filter(None, starmap(_class_lost_within, pairs)), None)
 
 
 def _write(copy: ReplicatedMap, key: Any, value: Any) -> None:

@@ -37,8 +37,9 @@ class Unexpired(Mapping[Hashable, Entry]):
     # --- reading ------------------------------------------------------------------------------------------------------
 
     def __getitem__(self, index: Hashable) -> Entry:
+        """The three lookups repeat the test of ``_expired_below``, because a call would add half to their time."""
         entry = self._entries[index]
-        if entry.stamp < (self._held if get_ident() == self._held_for else self._expired_below()):  # saves a call
+        if entry.stamp < (self._held if get_ident() == self._held_for else self._expired_below()):
             raise KeyError(index)
         return entry
 
@@ -49,7 +50,10 @@ class Unexpired(Mapping[Hashable, Entry]):
         return entry
 
     def __contains__(self, index: object) -> bool:
-        return self.get(index) is not None
+        entry = self._entries.get(index)
+        return entry is not None and entry.stamp >= (
+            self._held if get_ident() == self._held_for else self._expired_below()
+        )
 
     def has_expired(self, entry: Entry) -> bool:
         return entry.stamp < self._expired_below()

@@ -35,6 +35,7 @@ from barrel_p2p.maps.expiry import Unexpired
 from barrel_p2p.maps.file_checks import FileChecks
 from barrel_p2p.maps.flushing import Flushing
 from barrel_p2p.maps.former import FormerEntries
+from barrel_p2p.maps.objects import STRUCT_BYTES, keep_unknown_fields, require_frozen
 from barrel_p2p.maps.syncing import Syncing
 from barrel_p2p.maps.watches import Key, MapChange, MapWatches, Value
 from barrel_p2p.process.current import current_process
@@ -51,7 +52,7 @@ from barrel_p2p.replication.wire import PART_ENTRIES, delta_parts, delta_slices
 from barrel_p2p.support.shown import shown
 from barrel_p2p.support.slices import in_slices
 from barrel_p2p.term.keys import encode_number, term_key
-from barrel_p2p.term.read_only import SHARED, ReadOnlyList, can_be_shared, is_read_only, own_list, read_only
+from barrel_p2p.term.read_only import SHARED, ReadOnlyList, can_be_shared, own_list, read_only
 from barrel_p2p.term.stored import copy_held
 from barrel_p2p.term.tolerance import unchecked
 from barrel_p2p.term.types import Atom, Pid, Port, Reference
@@ -110,6 +111,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
 
     - Keys are compared as Erlang terms. ``1``, ``1.0`` and ``True`` are three keys. ``"a"`` and ``b"a"`` are one.
     - The lists, dicts and sets in a value are read-only. Write ``m["k"] += [1]`` instead of ``m["k"].append(1)``.
+    - The objects in a value must be frozen. Write ``m["k"] = replace(m["k"], banned=True)``.
     - Writes of other nodes appear while this node awaits something. The last writer of a key wins.
     """
 
@@ -175,11 +177,12 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         return value if value.__class__ in _AS_HELD else self._read(entry)
 
     def _read(self, entry: Entry) -> Any:
+        if not entry.is_shared:
+            if not can_be_shared(entry.value):
+                return read_only(self._copy_held(entry.value))
+            entry.value = read_only(entry.value)
+            entry.is_shared = True  # This comes last, because other threads read too.
         value = entry.value
-        if value.__class__ not in SHARED and not is_read_only(value):
-            if not can_be_shared(value):
-                return read_only(self._copy_held(value))
-            value = entry.value = read_only(value)
         return own_list(value) if value.__class__ is ReadOnlyList else value
 
     @overload  # Only ``Any`` matches ``Never``. A map without types must return ``Any``, and not ``Any | None``.
@@ -279,6 +282,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         Raises:
             ValueError: The validator refuses the value, the key or the value is too large or no term
                 (``EncodeError``), or the map is full.
+            TypeError: The value has an object that isn't frozen.
             StoreError: The disk didn't take the write.
             MapClosed: The map is closed.
             RuntimeError: The validator itself writes to the map.
@@ -286,7 +290,18 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         if key.__class__ in _FIXED and value.__class__ in _FIXED:
             self._commit(self._state.prepare_put(key, value, self._begin_write()))
         else:
-            self._put(self._copy(key), self._copy(value))
+            self._put(key if key.__class__ in _FIXED else self._copy(key), self._copy_to_write(key, value))
+
+    def _copy_to_write(self, key: Key, value: Any) -> Any:
+        if value.__class__ in _FIXED:
+            return value
+        data = self._codec.encode(value)
+        copy = self._codec.decode(data)
+        if data.find(STRUCT_BYTES) >= 0:  # ``in`` takes twice as long.
+            require_frozen(copy)
+            if (old := self._find(key)) is not None:
+                keep_unknown_fields(old.value, copy)
+        return copy
 
     def setdefault(self, key: Key, default: Any = None) -> Any:
         """Return the value of a key. If the key is missing, set it to ``default`` first.

@@ -21,6 +21,7 @@ from msgspec import Struct
 from barrel_p2p._native import Waiter, has_container_subclass, holds_only
 from barrel_p2p.errors import DecodeError, EncodeError, Refused
 from barrel_p2p.support.repeat_log import OnceLog
+from barrel_p2p.term import fields
 from barrel_p2p.term.codec import Codec, is_term
 from barrel_p2p.term.maps import TermMap
 from barrel_p2p.term.measuring import Measurement
@@ -34,6 +35,8 @@ _LEAVES: Final[set[type]] = {*_UNCHANGING, float, Atom}
 # A snapshot takes a request and its arguments apart. The codec copies anything larger faster than Python does.
 _ENVELOPE_LEVELS: Final = 3
 _ENVELOPE_PARTS: Final = 16
+_SHARED_BYTES: Final = 16_384  # A smaller copy costs less than the search for what it could share with its original.
+_PART_BYTES: Final = 1024  # Likewise, for the average part of a container.
 
 
 class Isolation:
@@ -59,7 +62,8 @@ class Isolation:
             return value
         try:
             term = with_class(value, is_term) if isinstance(value, Refused) else value
-            copy = self._decode(self._codec.encode(term))
+            data = self._codec.encode(term)
+            copy = self._decode(data)
         except (EncodeError, DecodeError) as error:
             if self._owner is not None:
                 text = (
@@ -69,6 +73,8 @@ class Isolation:
                 self._once.warning(text, self._owner, error)
             return value
         try:
+            if len(data) >= _SHARED_BYTES:
+                copy = _sharing(value, copy, len(data))
             return self._with_classes(value, copy)
         except RecursionError:  # the codec takes deeper values than Python does
             return copy
@@ -146,6 +152,28 @@ class Isolation:
             originals = chain(value, repeat(None))  # Another thread may shorten a list meanwhile.
             copy = plain(map(self._with_classes, originals, copy))
         return value._make(copy) if plain is tuple and hasattr(value, "_make") else copy
+
+
+def _sharing(value: Any, copy: Any, size: int) -> Any:
+    """A copy of about ``size`` bytes, with the original's texts and bytes in place of its own.
+
+    The search skips containers of many small parts, so that it costs little beside the codec.
+    """
+    kind = type(copy)
+    if kind in (bytes, str):
+        return value if type(value) is kind and value == copy else copy
+    if kind in (list, tuple, dict):
+        part_size = size // max(len(copy), 1)
+        if part_size < _PART_BYTES or not isinstance(value, kind):
+            return copy
+        if kind is dict:
+            return {key: _sharing(dict.get(value, key), part, part_size) for key, part in copy.items()}
+        return kind(map(_sharing, chain(value, repeat(None)), copy, repeat(part_size)))
+    if kind is type(value) and kind not in _LEAVES and fields.are_sent(kind):
+        originals, parts = fields.of(value), fields.of(copy)
+        shared = _sharing(originals, parts, size)
+        return fields.replaced(copy, {name: part for name, part in shared.items() if part is not parts[name]})
+    return copy
 
 
 def _share_bytes(value: object, struct: dict[Any, Any]) -> None:

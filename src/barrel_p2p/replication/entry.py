@@ -48,6 +48,7 @@ class Entry(Struct, eq=False, gc=False):
             doesn't count, because it may differ between replicas that agree. The map sets the digest if it is 0.
         size: About how many bytes the entry takes in memory. The map sets it, unless it was measured before.
         encoded: The bytes of the encoded key and value, if they were measured and are small. Otherwise 0.
+        is_shared: A map has replaced ``value`` by an equal, read-only one, which all its readers get.
     """
 
     key: Any
@@ -59,6 +60,7 @@ class Entry(Struct, eq=False, gc=False):
     digest: int = 0
     size: int = 0
     encoded: int = 0
+    is_shared: bool = False
 
     @property
     def live(self) -> bool:

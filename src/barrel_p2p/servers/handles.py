@@ -12,7 +12,10 @@ from barrel_p2p.process.current import runtime_anywhere, runtime_of
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.traced import target_name
 from barrel_p2p.servers.methods import Method, methods_of
+from barrel_p2p.servers.parameters import Arguments
 from barrel_p2p.servers.streamed import StreamedReply
+from barrel_p2p.term import read_only
+from barrel_p2p.term.types import Pid
 
 Parameters = ParamSpec("Parameters")
 
@@ -66,8 +69,21 @@ def cast_method(
     if handle._request_id is not None:
         raise TypeError(f"a cast of {marked.title} would ignore the request_id: await the call instead")
     to, _, node = handle._target
-    request, names = marked.request_by_position(args, kwargs)
-    call_one_way(runtime_anywhere(node), to, request, names)
+    runtime = runtime_anywhere(node)
+    request, names = marked.request_by_position(*_plain(to, runtime, args, kwargs))
+    call_one_way(runtime, to, request, names)
+
+
+def _plain(to: Any, runtime: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Arguments:
+    """A local server gets the values of a map as a remote one does: as containers that it may change."""
+    is_remote = type(to) is Pid and runtime is not None and to.node != runtime.name
+    is_copied = is_remote or (type(to) is ServerName and to.registry in ("pool", "entities"))
+    if read_only.Made.any_container and not is_copied:
+        try:
+            return read_only.plain(arguments), read_only.plain(keywords)
+        except RecursionError:  # A value with a cycle can only go to a local server, so no remote one differs.
+            pass
+    return arguments, keywords
 
 
 def _make_class(server: type) -> type[Any]:
@@ -96,6 +112,8 @@ def _caller(method: Method) -> Callable[..., Any]:
     async def call(self: Handle, /, *arguments: Any, **keywords: Any) -> Any:
         to, timeout, node = self._target
         runtime = runtime_of(node)
+        if read_only.Made.any_container:
+            arguments, keywords = _plain(to, runtime, arguments, keywords)
         if keywords:
             request, names = method.request_by_position(arguments, keywords)
             calling = gen_call(GEN_CALL, to, request, timeout, runtime, names)
@@ -115,7 +133,7 @@ def _caller(method: Method) -> Callable[..., Any]:
 
     def stream(self: Handle, /, *arguments: Any, **keywords: Any) -> AsyncIterator[Any]:
         to, timeout, node = self._target
-        return StreamedReply(to, method.request(arguments, keywords), timeout, node, method)
+        return StreamedReply(to, method.request(*_plain(to, None, arguments, keywords)), timeout, node, method)
 
     if method.streams:
         return stream

@@ -44,6 +44,16 @@ def is_longer(value: Any, limit: int) -> bool:
     return numpy is not None and isinstance(value, numpy.ndarray) and value.nbytes > limit
 
 
+def read_only(value: Any) -> Any:
+    """A view of an array that can't change it. Any other value stays as it is."""
+    numpy: Any = sys.modules.get("numpy")
+    if numpy is None or not isinstance(value, numpy.ndarray) or not value.flags.writeable:
+        return value
+    view = value.view()
+    view.flags.writeable = False
+    return view
+
+
 def _has_plain_name(numpy: Any, dtype: Any) -> bool:
     """Whether the receiver gets this very type from its name. Another package's ``float8_e5m2`` is called ``<f1``."""
     try:

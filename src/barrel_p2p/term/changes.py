@@ -13,6 +13,7 @@ from typing import Any, Final
 from barrel_p2p._native import Codec
 from barrel_p2p.errors import EncodeError
 from barrel_p2p.term import plain_classes, tolerance
+from barrel_p2p.term.rounding import is_rounded
 from barrel_p2p.term.texts import text_if_valid
 from barrel_p2p.term.versions import is_first, was_told
 
@@ -44,7 +45,7 @@ def watched(kind: type, load: Callable[[dict[str, Any]], Any], attributes: dict[
 def differs(held: Any, arrived: Any) -> bool:
     if isinstance(held, str):
         arrived = text_if_valid(arrived)
-    return not are_equal(held, arrived) and not _is_copy(held, arrived)
+    return not (are_equal(held, arrived) or is_rounded(held, arrived) or _is_copy(held, arrived))
 
 
 def are_equal(one: Any, other: Any) -> bool:
@@ -58,6 +59,10 @@ def _is_copy(held: Any, arrived: Any) -> bool:
     """An object without ``__eq__`` differs from its own copy, but has the same canonical encoding."""
     expected = _canonical(arrived)
     return expected is None or _canonical(held) == expected  # Of a value without a term, the codec says more.
+
+
+def has_term(value: Any) -> bool:
+    return _canonical(value) is not None
 
 
 def _canonical(value: Any) -> bytes | None:

@@ -11,7 +11,6 @@ import dataclasses
 import enum
 import functools
 import inspect
-import logging
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeVar
 
@@ -20,12 +19,10 @@ import msgspec
 from barrel_p2p._native import holds_only
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.support.attributes import slots_of
-from barrel_p2p.term import attrs_classes, changes, models, plain_classes, versions
-from barrel_p2p.term.hints import enum_fields, signature_of, text_fields
+from barrel_p2p.term import attrs_classes, changes, models, plain_classes, unions, versions
+from barrel_p2p.term.hints import enum_collections, enum_fields, signature_of, text_fields
 from barrel_p2p.term.texts import as_text, text_if_valid
 from barrel_p2p.term.types import STRUCT, Atom
-
-log = logging.getLogger("barrel_p2p.term")
 
 MAX_COMBINATIONS: Final = 4096  # of the flags of a class that are made for peers
 _DROPS_UNKNOWN_BITS: Final = vars(enum.Flag)["_boundary_"] is enum.CONFORM
@@ -198,8 +195,10 @@ def _as_struct(
     """``factories`` are the fields whose defaults a peer must not cause to be made."""
 
     def writer(value: Any) -> dict[Any, Any]:
-        warn_of_ambiguity(kind)
-        return {STRUCT: name} | {_key_for(attribute): part for attribute, part in dump(value).items()}
+        attributes = dump(value)
+        if (rivals := rival_enums(kind)) and kind not in own_loads:
+            unions.check_members(attributes, load, rivals.difference(written))
+        return {STRUCT: name} | {_key_for(attribute): part for attribute, part in attributes.items()}
 
     def reader(struct: dict[Any, Any]) -> Any:
         match = versions.Match(kind, struct)
@@ -214,13 +213,9 @@ def _as_struct(
 
 
 @functools.lru_cache(1024)
-def warn_of_ambiguity(kind: Any) -> None:
-    """Unregistered named tuples and enums travel as plain terms, and pydantic picks the first class that fits."""
-    for union in models.unions(kind):
-        plain = [each for each in union if each not in written and issubclass(each, (tuple, str, int))]
-        terms = [term for each in plain for term in getattr(each, "_value2member_map_", [tuple])]
-        if len(set(terms)) < len(terms):
-            log.warning("%s is ambiguous: one of %s may arrive as another. Register them with sendable", kind, plain)
+def rival_enums(kind: type) -> frozenset[type]:
+    """The enums whose members may arrive as those of another one, in the fields of this class."""
+    return unions.rival_enums(kind, written)
 
 
 @functools.lru_cache(1024)
@@ -314,10 +309,22 @@ def _decode_texts(attributes: dict[str, Any], texts: frozenset[str]) -> None:
 def _with_members(kind: type, attributes: dict[str, Any]) -> dict[str, Any]:
     # Twin in Rust: `Maker::arguments` in rust/src/py/term/plans.rs. Change both.
     for name, members in members_of_fields(kind).items():
-        part = text_if_valid(attributes.get(name))
-        if type(part) in (str, int) and part in members:
-            attributes[name] = members[part]
+        if name in attributes:
+            attributes[name] = _member(members, attributes[name])
+    return _with_members_in(kind, attributes, (list, tuple, set, frozenset))
+
+
+def _with_members_in(kind: type, attributes: dict[str, Any], collections: tuple[type, ...]) -> dict[str, Any]:
+    for name, members in members_of_collections(kind).items():
+        items: Any = attributes.get(name)
+        if type(items) in collections:
+            attributes[name] = type(items)([_member(members, item) for item in items])
     return attributes
+
+
+def _member(members: dict[Any, enum.Enum], term: Any) -> Any:
+    value = text_if_valid(term)
+    return members.get(value, term) if type(value) in (str, int) else term
 
 
 @functools.lru_cache(1024)
@@ -326,9 +333,19 @@ def members_of_fields(kind: type) -> dict[str, dict[Any, enum.Enum]]:
 
     A registered enum is left out. Its members travel as structs, so a member would change the bytes of a plain value.
     """
+    return _members_by_value(enum_fields(kind))
+
+
+@functools.lru_cache(1024)
+def members_of_collections(kind: type) -> dict[str, dict[Any, enum.Enum]]:
+    """Likewise, for each field that is a list, a set or a tuple of such an enum."""
+    return _members_by_value(enum_collections(kind))
+
+
+def _members_by_value(enums: dict[str, Any]) -> dict[str, dict[Any, enum.Enum]]:
     return {
         name: {str.__str__(each) if isinstance(each, str) else int.__int__(each): each for each in members}
-        for name, members in enum_fields(kind).items()
+        for name, members in enums.items()
         if members not in written
     }
 
@@ -348,7 +365,7 @@ def _msgspec_struct(kind: Any) -> tuple[Dump, Load]:
 
     def load(attributes: dict[str, Any]) -> Any:
         _decode_texts(attributes, texts)
-        return kind(**attributes)
+        return kind(**_with_members_in(kind, attributes, (set, frozenset)))  # Other members travel with their class.
 
     return dump, load
 
@@ -358,6 +375,8 @@ def _with_enums(value: Any) -> Any:
     kind = type(value)
     if kind in _SCALARS or holds_only(value, _SCALARS):
         return value
+    if isinstance(value, (list, dict)):
+        kind = getattr(kind, "shown_as", kind)  # of a map's read-only value
     if kind in (list, tuple):
         return kind(map(_with_enums, value[:]))  # Another thread may change the original.
     if kind is dict:

@@ -7,11 +7,12 @@ name that only type checkers import would raise.
 from __future__ import annotations
 
 import ast
+import builtins
 import dataclasses
 import enum
 import inspect
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable, Sequence, Set
 from contextlib import suppress
 from functools import lru_cache
 from types import NoneType, UnionType
@@ -32,6 +33,7 @@ from typing import (
 from barrel_p2p.term import models
 
 _TEXTS: Final = (str, "str", str | None, "str | None", "Optional[str]")
+_COLLECTIONS: Final = (list, tuple, set, frozenset, Sequence, Set, Collection, Iterable)
 _UNEVALUATED: Final[dict[str, Any]] = {}
 _AS_SOURCE: Final[dict[str, Any]] = {}
 if sys.version_info >= (3, 14):
@@ -153,18 +155,34 @@ def _is_text(annotation: Any, names: dict[str, Any]) -> bool:
     return unaliased(annotation) in _TEXTS
 
 
+@lru_cache(1024)
+def erased_fields(kind: type) -> frozenset[str]:
+    """The names that a class declares as ``ClassVar[None]``."""
+    declared = {name: str(each) for base in reversed(kind.__mro__) for name, each in annotations_of(base).items()}
+    return frozenset(name for name, text in declared.items() if text.endswith(("ClassVar[None]", "ClassVar[NoneType]")))
+
+
 def enum_fields(kind: Any) -> dict[str, Any]:
     """The fields whose annotation is one ``StrEnum`` or ``IntEnum``, perhaps with None.
 
     A peer can name the class, so the names of an annotation in quotes are only looked up.
     """
+    return _with_one_enum(kind, _classes_in)
+
+
+def enum_collections(kind: Any) -> dict[str, Any]:
+    """Likewise, the fields that are a list, a set or a tuple of one such enum."""
+    return _with_one_enum(kind, _items_in)
+
+
+def _with_one_enum(kind: Any, find_classes: Callable[[Any, dict[str, Any]], list[Any]]) -> dict[str, Any]:
     allowed = {}
     for base in reversed(kind.__mro__):
         if dataclasses.is_dataclass(kind) and "__dataclass_fields__" not in vars(base):
             continue
         names = _globals_of(base) | {name: part for name, part in vars(base).items() if isinstance(part, type)}
         for name, annotation in annotations_of(base).items():
-            allowed[name] = set(_classes_in(annotation, names)) - {NoneType}
+            allowed[name] = set(find_classes(annotation, names)) - {NoneType}
     return {name: each for name, kinds in allowed.items() for each in kinds if len(kinds) == 1 and _is_plain_enum(each)}
 
 
@@ -203,10 +221,48 @@ def _classes_in_source(source: ast.expr, names: dict[str, Any]) -> list[Any]:
     return [each for member in members for each in _classes_in_source(member, names)]
 
 
+def _items_in(annotation: Any, names: dict[str, Any]) -> list[Any]:
+    """The classes of the items that an annotation allows, with ``object`` for each part that is no collection."""
+    if isinstance(annotation, ForwardRef):
+        annotation = annotation.__forward_arg__
+    if isinstance(annotation, str):
+        try:
+            return _items_in_source(ast.parse(annotation, mode="eval").body, names)
+        except (SyntaxError, RecursionError):
+            return [object]
+    if get_origin(annotation) in (Union, UnionType):
+        return [each for member in get_args(annotation) for each in _items_in(member, names)]
+    found = []
+    for kind, arguments in alternatives(annotation):
+        if kind in _COLLECTIONS and arguments:
+            found += [each for item in arguments if item is not ... for each in _classes_in(item, names)]
+        elif kind is not NoneType:
+            found.append(object)
+    return found
+
+
+def _items_in_source(source: ast.expr, names: dict[str, Any]) -> list[Any]:
+    match source:
+        case ast.Constant(value):
+            return _items_in(value, names)
+        case ast.BinOp(left, ast.BitOr(), right):
+            return _items_in_source(left, names) + _items_in_source(right, names)
+        case ast.Subscript(head, inner):
+            form, members = _looked_up(head, names), inner.elts if isinstance(inner, ast.Tuple) else [inner]
+            if any((get_origin(form) or form) is each for each in _COLLECTIONS):
+                items = [each for each in members if getattr(each, "value", None) is not ...]
+                return [each for item in items for each in _classes_in_source(item, names)]
+            if not any(form is each for each in (Annotated, Union, Optional, Final)):
+                return [object]
+            members = members[:1] if form is Annotated else members
+            return [each for member in members for each in _items_in_source(member, names)]
+    return _items_in(_looked_up(source, names), names)
+
+
 def _looked_up(source: ast.expr, names: dict[str, Any]) -> Any:
     match source:
         case ast.Name(name):
-            return names.get(name, object)
+            return names.get(name, vars(builtins).get(name, object))
         case ast.Attribute(owner, name):
             return inspect.getattr_static(_looked_up(owner, names), name, object)
     return object

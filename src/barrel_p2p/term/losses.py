@@ -16,9 +16,10 @@ from typing import Any, Final
 from msgspec import Struct
 
 from barrel_p2p.support.attributes import slots_of
-from barrel_p2p.term import classes, measuring, plain_classes, stored, tolerance, trial, values
+from barrel_p2p.term import changes, classes, measuring, plain_classes, stored, tolerance, trial, values
 
 _OF_PYTHON: Final = (classes.ORIGINAL_CLASS, "__notes__")  # attributes that Python gives generic objects and exceptions
+_ABSENT: Final = object()
 
 #: Says what an object would lose, and what to do. None: nothing.
 Finder = Callable[[Any], str | None]
@@ -81,7 +82,7 @@ def _finder(kind: Any, is_registered: bool) -> Finder | None:
     if not is_registered and (not values.travels_by_fields(kind) or plain_classes.objection(kind)):
         return None  # It has a form of its own, or is refused anyway.
     if plain_classes.runs_code(kind):
-        return partial(_lost_by_own_code, None if hasattr(kind, "__post_init__") else _others(kind))
+        return partial(_lost_by_own_code, _others(kind))
     others = _others(kind) if plain_classes.has_fields(kind) else None
     return None if others is None else partial(_lost_attribute, others)
 
@@ -145,7 +146,7 @@ def _no_field(value: Any, name: str) -> str:
 
 
 def _lost_by_own_code(others: Others | None, value: Any) -> str | None:
-    """The code may set other attributes. Those count as derived."""
+    """The code may set other attributes. Those count as derived if it sets them as they are."""
     try:
         arrived = trial.run(value)
     except trial.Failed as fault:
@@ -156,7 +157,18 @@ def _lost_by_own_code(others: Others | None, value: Any) -> str | None:
     if others is None or arrived is None:
         return None
     derived = others(arrived)
-    return next((_no_field(value, name) for name in others(value) if name not in derived), None)
+    with measuring.Measurement():  # The comparison may encode the attributes, and must run no ``dump``.
+        for name in others(value):
+            if name not in derived and not hasattr(value, "__post_init__"):
+                return _no_field(value, name)
+            if not name.startswith("_") and not _arrives(getattr(value, name), getattr(arrived, name, _ABSENT)):
+                return f"{_no_field(value, name)}. If it may be lost, begin its name with _"
+    return None
+
+
+def _arrives(part: Any, derived: Any) -> bool:
+    """A value without a term, such as a lock, is never meant to travel."""
+    return not changes.has_term(part) if derived is _ABSENT else not changes.differs(derived, part)
 
 
 # --- subclasses of list and dict --------------------------------------------------------------------------------------

@@ -12,17 +12,19 @@ fields that it has only kept for other versions, as ``{Class, Field}``. ``Codec.
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, MutableMapping
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final
+from types import NoneType, UnionType
+from typing import TYPE_CHECKING, Any, Final, Union, get_args, get_origin
 
 from msgspec import Struct, field
 
 from barrel_p2p.errors import DecodeError
 from barrel_p2p.term import arrays, classes, models, plain_classes, tolerance, unknown_fields
+from barrel_p2p.term.hints import alternatives
 from barrel_p2p.term.maps import TermMap
 from barrel_p2p.term.types import STRUCT, Atom
-from barrel_p2p.term.versions import Match, Misfit, attributes_of
+from barrel_p2p.term.versions import Match, Misfit, attributes_of, fields_of
 
 if TYPE_CHECKING:
     from barrel_p2p._native import Codec
@@ -36,6 +38,31 @@ class Renamed(enum.IntEnum):
     OBJECT = 0  # with the default of the new field, and a warning
     ERROR = 1
     DICT = 2
+
+
+def renamed_for(annotation: Any) -> Renamed:
+    """Whether an annotation admits a dict in place of an object, as ``Cart | dict`` and ``list[Line | dict]`` do."""
+    is_union = get_origin(annotation) in (Union, UnionType)
+    members = [each for each in get_args(annotation) if each is not NoneType] if is_union else [annotation]
+    kinds = [kind for kind, _ in alternatives(annotation)]
+    if any(each in (dict, Mapping, MutableMapping) for each in kinds) and any(map(_has_fields, kinds)):
+        return Renamed.DICT
+    return max((renamed_for(part) for member in members for part in get_args(member)), default=Renamed.ERROR)
+
+
+def _has_fields(kind: Any) -> bool:
+    return isinstance(kind, type) and (plain_classes.is_data(kind) or models.is_model(kind) or hasattr(kind, "_fields"))
+
+
+class Reader(Struct, frozen=True):
+    """What an error calls a stored term, and the function that takes it."""
+
+    term: str
+    function: str
+
+
+STATE: Final = Reader("state", "init")
+PAYLOAD: Final = Reader("payload", "the reminder's handler")
 
 
 class Reading(Struct):
@@ -53,6 +80,7 @@ class Reading(Struct):
     names: frozenset[str] | None = None
     kept: frozenset[tuple[str, str]] | None = None
     renamed: Renamed = Renamed.OBJECT
+    reader: Reader = STATE
     is_scan: bool = False
     postponed: bool = False
     left: dict[int, tuple[dict[Any, Any], DecodeError | None]] = field(default_factory=dict)
@@ -137,12 +165,14 @@ def write(codec: Codec, term: Any, inherited: Mapping[Any, Any], mappings: list[
     return data
 
 
-def read(codec: Codec, data: Data, renamed: Renamed, convert: Callable[[Any], Any] | None = None) -> Any:
+def read(
+    codec: Codec, data: Data, renamed: Renamed, convert: Callable[[Any], Any] | None = None, reader: Reader = STATE
+) -> Any:
     """Decode a stored term for a reader that may take dicts, and that has the converter of an annotation."""
     state = Reading(is_scan=True)
     term, end = _within(state, codec.decode_prefix, data)
     if state.postponed:
-        state = Reading(renamed=renamed)
+        state = Reading(renamed=renamed, reader=reader)
         _read_notes(codec, data, end, state)
         term = _within(state, codec.decode_prefix, data)[0]
     for _, error in state.left.values():
@@ -163,6 +193,24 @@ def copy_held(codec: Codec, value: Any) -> Any:
         return codec.decode(data)
     finally:
         is_copying.reset(token)
+
+
+def refuse_if_renamed(payload: Any) -> None:
+    """Raise DecodeError if a part of a payload has stayed a struct, because one of its fields may have been renamed."""
+    waiting = [payload]
+    while waiting:
+        each = waiting.pop()
+        kind: Any = type(each)
+        if kind in (list, tuple):
+            waiting += each
+        elif kind in (dict, TermMap):
+            waiting += each.values()
+            name = each.get(STRUCT)
+            named = classes.find(name) if type(name) is Atom else None
+            if named is not None and named not in classes.own_loads and (match := Match(named, each)).may_be_renamed:
+                raise DecodeError(f"can't rebuild a stored {name}: {_ways_after_rename(match, PAYLOAD)}")
+        elif _has_fields(kind):
+            waiting += (getattr(each, name, None) for name in fields_of(kind).written)
 
 
 def refuse_if_unregistered(name: Atom, kind: type) -> None:
@@ -268,11 +316,7 @@ def _object(name: Atom, struct: dict[Any, Any], state: Reading) -> Any:
         return struct
     is_renamed = state.may_be_renamed(name, match)
     if is_renamed and state.renamed is Renamed.ERROR:
-        raise Misfit(
-            f"{match.difference()}. If you have dropped that field, put `{min(map(str, match.unknown)):.80} = None` "
-            f"into the class. If you have renamed it, annotate the state as `{kind.__name__} | dict`, and convert the "
-            "dict in init"
-        )
+        raise Misfit(_ways_after_rename(match, state.reader))
     if is_renamed or (parts and models.is_model(kind)):  # validation would fill in the defaults
         state.left[id(struct)] = (struct, None)
         return struct
@@ -281,6 +325,14 @@ def _object(name: Atom, struct: dict[Any, Any], state: Reading) -> Any:
         if isinstance(member, str) and member not in kind.__members__:
             raise Misfit(f"the enum has no member {str(member)!r}. Add it again; it may be an alias of another member")
     return match.build(classes.conversion(kind)[1], is_stored=True)
+
+
+def _ways_after_rename(match: Match, reader: Reader) -> str:
+    return (
+        f"{match.difference()}. If you have dropped that field, put `{min(map(str, match.unknown)):.80} = None` into "
+        f"the class. If you have renamed it, annotate the {reader.term} as `{match.kind.__name__} | dict`, and convert "
+        f"the dict in {reader.function}"
+    )
 
 
 def _maps_in(term: Any) -> Iterator[Any]:

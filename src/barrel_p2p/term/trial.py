@@ -19,7 +19,7 @@ from uuid import UUID
 
 from barrel_p2p._native import holds_only
 from barrel_p2p.support.attributes import getter_of
-from barrel_p2p.term import changes, classes, measuring, models, objects, plain_classes
+from barrel_p2p.term import arrays, changes, classes, measuring, models, objects, plain_classes
 from barrel_p2p.term.types import Atom, Pid
 
 _FIXED: Final[set[type]] = {
@@ -98,7 +98,7 @@ def _copier(kind: Any) -> Callable[[Any], Any]:
     if issubclass(kind, (set, bytearray)):
         return copy.copy
     if issubclass(kind, getattr(sys.modules.get("numpy"), "ndarray", ())):
-        return _read_only_view
+        return arrays.read_only  # as it arrives
     if objects.has_fields(kind):
         return _copier_of_fields(kind)
     if kind in classes.written and classes.is_ordinary(kind):
@@ -119,13 +119,6 @@ def _copy_container(value: Any) -> Any:
     for key, part in list(made.items()):
         made[key] = _copy(part)
     return made
-
-
-def _read_only_view(array: Any) -> Any:
-    """An array arrives read-only."""
-    view = array.view()
-    view.flags.writeable = False
-    return view
 
 
 def _copier_of_fields(kind: Any) -> Callable[[Any], Any]:

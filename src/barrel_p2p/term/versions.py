@@ -1,7 +1,7 @@
 """Makes an object of a struct that another version of its class may have written, in a message or in stored data.
 
 A field that the struct lacks takes its default. A field that the class lacks stays with the object (see
-``unknown_fields.py``), unless the class erases it with a class attribute of that name whose value is None.
+``unknown_fields.py``), unless the class erases it with a class attribute of that name whose value or type is None.
 A struct that differs in both ways may have a renamed field. The caller decides whether that becomes an object.
 """
 
@@ -18,7 +18,7 @@ from typing import Any
 from msgspec import UNSET, Struct
 
 from barrel_p2p.term import models, plain_classes, unknown_fields
-from barrel_p2p.term.hints import signature_of
+from barrel_p2p.term.hints import erased_fields, signature_of
 from barrel_p2p.term.types import STRUCT
 
 log = logging.getLogger("barrel_p2p.term")
@@ -70,7 +70,7 @@ class Match:
             for name, part in struct.items():
                 if name != STRUCT and str(name) not in fields.known:
                     self.attributes.pop(str(name), None)
-                    is_erased = inspect.getattr_static(kind, str(name), True) is None
+                    is_erased = inspect.getattr_static(kind, str(name), True) is None or name in erased_fields(kind)
                     (self.erased if is_erased else self.unknown)[name] = part
 
     @property

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import subprocess
+from dataclasses import dataclass
 
 import pytest
 
@@ -10,6 +11,11 @@ from barrel_p2p import Atom
 from harness.async_tests import async_fixture
 from harness.cli.shell import BARREL, Shell
 from harness.waiting import until
+
+
+@dataclass(frozen=True)
+class Route:
+    share: float
 
 
 class Fleet:
@@ -45,6 +51,17 @@ async def test_a_member_has_each_change_when_the_command_returns(fleet):
         assert "dark" not in fleet.flags
     assert await fleet.run("show", "flags") == "{}\n"
     await until(lambda: len(fleet.gateway.members()) == 2)
+
+
+@pytest.mark.slow
+async def test_put_replaces_an_object_only_by_one_of_its_class(fleet):
+    fleet.flags.update(top=Route(0.25), inner={"routes": [Route(0.25)]})
+    for key, wrong in ("top", '{"share": 0.5}'), ("top", "2"), ("inner", '{"routes": [{"share": 0.5}]}'):
+        error = await fleet.run("put", "flags", f'"{key}"', wrong, status=1)
+        assert "an object of the class" in error
+        present = error.partition("first:")[2]
+        await fleet.run("put", "flags", f'"{key}"', present.strip().replace("0.25", "0.5"))
+    assert fleet.flags == {"top": Route(0.5), "inner": {"routes": [Route(0.5)]}}
 
 
 @pytest.mark.parametrize("value", ["1", json.dumps("long" * 100)], ids=["validator", "size"])

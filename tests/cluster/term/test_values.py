@@ -40,7 +40,7 @@ class Colour(enum.Enum):
 
 
 @sendable("Cluster.Order")
-@dataclass
+@dataclass(frozen=True)
 class Order:
     item: str
     colour: Colour

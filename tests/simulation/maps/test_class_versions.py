@@ -10,6 +10,7 @@ import pytest
 from barrel_p2p import Atom
 from barrel_p2p.term.plain_classes import name_of
 from harness.internals import kernel_of
+from harness.logs import warnings_of
 from harness.stories import story
 
 
@@ -17,7 +18,7 @@ class Status(enum.StrEnum):
     OPEN = "open"
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, frozen=True)
 class Invoice:
     status: Status
     copies: int = field(default_factory=lambda: 1)
@@ -32,7 +33,7 @@ async def send_invoice(got, key, invoice: Invoice):
     got.append(invoice)
 
 
-@pytest.mark.parametrize("fields", [{}, {"copies": 1, "fax": "12"}, {"fax": "12"}], ids=["gained", "lost", "both"])
+@pytest.mark.parametrize("fields", [{}, {"copies": 1, "fax": "12"}], ids=["gained", "lost"])
 @story
 async def test_a_payload_is_rebuilt_as_its_annotation_says(world, fields):
     got = []
@@ -40,6 +41,27 @@ async def test_a_payload_is_rebuilt_as_its_annotation_says(world, fields):
     await host.run(host.node.reminders.remind_after, ("invoice", 1), 5, invoice(status="open", **fields))
     await asyncio.sleep(60)
     assert got == [Invoice(Status.OPEN)] and got[0].status is Status.OPEN
+
+
+@story
+async def test_a_payload_with_a_renamed_field_stays_stored_until_its_handler_takes_a_dict(world):
+    got = []
+
+    async def strict(key, invoices: list[Invoice]):
+        got.append(invoices)
+
+    async def lenient(key, invoices: list[Invoice | dict]):
+        got.append(invoices)
+
+    host = await world.start("one", lambda node: node.reminders.handle("invoice", strict))
+    await host.run(host.node.reminders.remind_after, ("invoice", 1), 5, [invoice(status="open", count=500)])
+    await asyncio.sleep(30)
+    assert not got
+    assert warnings_of(world, "annotate the payload as `Invoice | dict`")
+    await host.stop()
+    await host.start(lambda node: node.reminders.handle("invoice", lenient))
+    await world.until(lambda: got)
+    assert got == [[invoice(status="open", count=500)]]
 
 
 @story

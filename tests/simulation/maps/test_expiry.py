@@ -173,7 +173,8 @@ async def test_a_short_value_expires_nothing_on_other_nodes_and_a_longer_one_get
 @story
 async def test_a_client_takes_the_longest_value_of_the_members(world):
     keeper, long, _ = await start_all(world, None, HOUR_MS, MINUTE_MS)
-    client = await world.client()
+    client = await world.client(contact_nodes=[keeper.name])
+    await asyncio.sleep(3)
     await put(keeper, older=1)
     skip_time(world, 1800)
     await put(keeper, old=2)

@@ -145,7 +145,7 @@ async def test_a_close_ends_the_wait_of_aopen(world):
 # --- read-only values -------------------------------------------------------------------------------------------------
 
 
-@dataclasses.dataclass
+@dataclasses.dataclass(frozen=True)
 class Basket:
     items: list
 
@@ -254,15 +254,14 @@ async def test_heapq_changes_only_the_list_of_its_reader(world):
 
 
 @story
-async def test_a_read_is_shared_unless_it_has_an_object_of_the_program(world):
+async def test_a_read_is_shared(world):
     def program():
         m = settings(host)
         m.update(plain={"a": [1]}, baskets=[Basket([1])], odd=TermMap([([1], [2])]))
         assert m["plain"] is m["plain"] and repr(m["plain"]) == "{'a': [1]}"
         assert json.dumps(m["plain"]) == '{"a": [1]}'
         assert type(dataclasses.asdict(Basket(m["plain"]))["items"]["a"]) is list
-        m["baskets"][0].items.append(2)
-        assert m["baskets"] == [Basket([1])]
+        assert m["baskets"][0] is m["baskets"][0] == Basket([1])
         with pytest.raises(TypeError, match="read-only"):
             m["odd"][[1]].append(3)
 

@@ -137,13 +137,13 @@ async def test_the_state_of_handoff_is_stored_with_a_warning(world):
 
 
 @sendable("Whole.Offer")
-@dataclass
+@dataclass(frozen=True)
 class Offer:
     day: int
     today: ClassVar[int] = 1
 
     def __post_init__(self):
-        self.day = max(self.day, Offer.today)
+        object.__setattr__(self, "day", max(self.day, Offer.today))
         Offer.today += self.day > 1
 
 

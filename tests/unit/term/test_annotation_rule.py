@@ -213,9 +213,10 @@ def test_the_error_names_the_line_that_erases_a_dropped_field():
 
 
 @pytest.mark.parametrize("is_registered", [False, True])
-@pytest.mark.parametrize("make", [lambda name: NamedTuple(name, [("n", int)]), lambda name: enum.IntEnum(name, "ONE")])
-def test_pydantic_does_not_pick_another_class_in_silence(make, is_registered, caplog):
-    first, second = (sendable(f"Rule.{name}")(make(name)) if is_registered else make(name) for name in "AB")
+def test_pydantic_does_not_pick_another_class_in_silence(is_registered, caplog):
+    first, second = NamedTuple("A", [("n", int)]), NamedTuple("B", [("n", int)])
+    for each in (first, second) if is_registered else ():
+        sendable(f"Rule.{each.__name__}")(each)
     kind = sendable("Rule.Entry")(pydantic.create_model("Entry", part=(first | second, ...)))
     back = codec.decode(codec.encode(kind(part=second(1)))).part
     assert (type(back) is second) == ("ambiguous" not in caplog.text) == is_registered

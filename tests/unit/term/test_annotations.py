@@ -72,7 +72,7 @@ class Checked:
 @sendable("Annotations.Ticket")
 @dataclass
 class Ticket:
-    statuses: list[Status]
+    statuses: dict[int, Status]
 
     def __post_init__(self):
         self.label = self.statuses[0].name
@@ -110,7 +110,7 @@ class Page(pydantic.BaseModel, Generic[T]):
         (Row, {"status": Status.PAID, "note": "paid"}),
         (Box[Status], Box(Status.PAID, [Status.OPEN])),
         (Box[Box[Level]], Box(Box(Level.HIGH))),
-        (Ticket, Ticket([Status.PAID])),
+        (Ticket, Ticket({0: Status.PAID})),
         (Page[Line], Page[Line](items=[Line("tea")])),
         (Tag[Point], Tag(Point(1))),
         (list[Status] | Level | None, Level.HIGH),

@@ -71,7 +71,7 @@ class Delivery(enum.Enum):
     PARCEL = 1
 
 
-@dataclasses.dataclass
+@dataclasses.dataclass(frozen=True)
 class Order:
     item: str
     price: Decimal

@@ -18,6 +18,7 @@ from barrel_p2p.errors import ConfigError
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.process.time_slice import cooperative
+from barrel_p2p.term import stored
 from barrel_p2p.term.annotations import converter_for, hints_of
 from barrel_p2p.term.hints import signature_of
 
@@ -89,7 +90,7 @@ class Reminders:
 
         One of the nodes that handle the kind makes the call, and no subscriber gets the reminder. The reminder is
         removed when the function has returned. An exception is logged, and the call is retried with backoff.
-        The payload is rebuilt as its annotation says.
+        The payload is rebuilt as its annotation says. One whose class has renamed a field fails, and stays stored.
 
         Raises:
             ConfigError: An argument is wrong, or this node handles the kind already.
@@ -97,10 +98,12 @@ class Reminders:
         """
         _check_name("kind of a reminder", kind)
         _count_arguments(function, (2,), "a key and a payload")
-        converter = cache(partial(_payload_converter, function))  # at the first call, all names are defined
+        hint = cache(partial(_payload_hint, function))  # at the first call, all names are defined
 
         def run(key: Any, payload: Any, token: int) -> Any:
-            convert = converter()
+            if stored.renamed_for(hint()) is stored.Renamed.ERROR:
+                stored.refuse_if_renamed(payload)
+            convert = converter_for(hint())
             return function(key, payload if convert is None else convert(payload))
 
         self._service.add(Handler(self._service.copy, str(kind), run))
@@ -170,15 +173,15 @@ def _check_name(what: str, name: Any) -> None:
         raise ConfigError(f"the {what} is a text of 1 to {MAX_NAME} characters, without {OURS}, not {name!r:.300}")
 
 
-def _payload_converter(function: Any) -> Callable[[Any], Any] | None:
+def _payload_hint(function: Any) -> Any:
     try:
         names = list(signature_of(function).parameters)
     except ValueError:  # some built-in functions have none
-        return None
+        return Any
     while isinstance(function, partial):
         function = function.func
     hints = hints_of(function if inspect.isroutine(function) else type(function).__call__)
-    return converter_for(hints.get(names[1], Any)) if len(names) > 1 else None
+    return hints.get(names[1], Any) if len(names) > 1 else Any
 
 
 def _count_arguments(function: Any, counts: tuple[int, ...], expected: str) -> int:

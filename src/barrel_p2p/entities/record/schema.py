@@ -3,26 +3,23 @@
 from __future__ import annotations
 
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Mapping, MutableMapping
+from collections.abc import Callable
 from functools import lru_cache
-from types import NoneType, UnionType
-from typing import Any, Literal, NewType, Union, get_args, get_origin
+from typing import Any, Literal, NewType
 
 from msgspec import Struct, field
 
 from barrel_p2p.servers.gen_server import GenServer
 from barrel_p2p.servers.methods import methods_of
 from barrel_p2p.servers.parameters import Parameters
-from barrel_p2p.term import models, plain_classes, stored, tolerance, unknown_fields
+from barrel_p2p.term import models, stored, tolerance, unknown_fields
 from barrel_p2p.term.annotations import Converter, converter_for, hints_of
 from barrel_p2p.term.codec import Codec
-from barrel_p2p.term.hints import alternatives, signature_of
+from barrel_p2p.term.hints import signature_of
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.stored import Renamed
 
 StateParameter = Literal["position", "keyword"] | None
-
-_MAPPINGS = (dict, Mapping, MutableMapping)
 
 
 class StateType(Struct, frozen=True):
@@ -166,7 +163,7 @@ def _declared(init: Callable[..., Any]) -> StateType:
     name = names[2] if how == "position" and len(names) > 2 else "state"
     annotation = hints_of(init).get(name, Any)
     convert = _by_own_class if annotation is Any else converter_for(annotation)
-    return StateType(how, how is not None and init is not GenServer.init, convert, _renamed(annotation))
+    return StateType(how, how is not None and init is not GenServer.init, convert, stored.renamed_for(annotation))
 
 
 def _by_own_class(state: Any) -> Any:
@@ -178,22 +175,13 @@ def _by_own_class(state: Any) -> Any:
 @lru_cache(maxsize=512)
 def parameter_converter(method: Callable[..., Any], place: int) -> Converter | None:
     """What gives an argument the type that a method declares. The place of ``self`` is 0."""
+    return converter_for(parameter_hint(method, place))
+
+
+@lru_cache(maxsize=512)
+def parameter_hint(method: Callable[..., Any], place: int) -> Any:
     names = list(signature_of(method).parameters)
-    return converter_for(hints_of(method).get(names[place], Any)) if len(names) > place else None
-
-
-def _renamed(annotation: Any) -> Renamed:
-    """Whether an annotation admits a dict in place of an object, as ``Cart | dict`` and ``list[Line | dict]`` do."""
-    is_union = get_origin(annotation) in (Union, UnionType)
-    members = [each for each in get_args(annotation) if each is not NoneType] if is_union else [annotation]
-    kinds = [kind for kind, _ in alternatives(annotation)]
-    if any(each in _MAPPINGS for each in kinds) and any(map(_has_fields, kinds)):
-        return Renamed.DICT
-    return max((_renamed(part) for member in members for part in get_args(member)), default=Renamed.ERROR)
-
-
-def _has_fields(kind: Any) -> bool:
-    return isinstance(kind, type) and (plain_classes.is_data(kind) or models.is_model(kind) or hasattr(kind, "_fields"))
+    return hints_of(method).get(names[place], Any) if len(names) > place else Any
 
 
 @lru_cache(maxsize=1024)

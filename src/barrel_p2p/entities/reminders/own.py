@@ -23,7 +23,7 @@ from barrel_p2p.entities.atomic.holds import Holds
 from barrel_p2p.entities.atomic.running import EntityProcess, Run
 from barrel_p2p.entities.keys import Key, stored_key
 from barrel_p2p.entities.record.record import Change, Record, Reminder
-from barrel_p2p.entities.record.schema import parameter_converter, takes
+from barrel_p2p.entities.record.schema import parameter_converter, parameter_hint, takes
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.reminders.attempts import Attempts
 from barrel_p2p.entities.request import REMIND, Call
@@ -309,10 +309,8 @@ class OwnReminders:
         if reminder.payload:
             if not takes(function, 2):
                 return Refused(f"the reminder has a payload, but {entity.server._title}.handle_reminder takes none")
-            codec = self._context.codec
-            arguments.append(
-                stored.read(codec, reminder.payload, stored.Renamed.OBJECT, parameter_converter(function, 2))
-            )
+            renamed, convert = stored.renamed_for(parameter_hint(function, 2)), parameter_converter(function, 2)
+            arguments.append(stored.read(self._context.codec, reminder.payload, renamed, convert, stored.PAYLOAD))
         elif not takes(function, 1):
             arguments.append(None)
         result = await entity.call_reminder(*arguments)  # It reports an exception.

@@ -106,8 +106,8 @@ class Archive:
             text = self._open(MANIFEST).read(MAX_MANIFEST)
             version = json.decode(text, type=_Versioned).version
             if not 1 <= version <= VERSION:
-                text = f"{name} has version {version}, and this release reads 1 to {VERSION}: use a later one"
-                raise ConfigError(text)
+                known = f"this release reads 1 to {VERSION}"
+                raise ConfigError(f"{name} has version {version}, and {known}: use a later one")
             self.manifest = json.decode(text, type=Manifest)
 
     def kind(self, kind: str) -> backup_file.Reader:

@@ -1,0 +1,313 @@
+"""No change of an object in a map vanishes: it is frozen, its parts are read-only, and a write erases nothing."""
+
+import dataclasses
+import enum
+import functools
+import pathlib
+import sys
+from dataclasses import dataclass, replace
+from random import Random
+from typing import Any, ClassVar, NamedTuple
+
+import attrs
+import msgspec
+import numpy
+import pydantic
+import pytest
+
+from barrel_p2p import Atom, GenServer, cast_method, method, sendable
+from barrel_p2p.term.codec import Codec
+from barrel_p2p.term.plain_classes import name_of
+from barrel_p2p.term.stored import decode_without_objects
+from harness.os_process import Command
+from harness.samples import seeds
+from harness.stories import story
+
+CODEC = Codec(exact_empty_str=True)
+
+
+class Role(enum.StrEnum):
+    READER = "reader"
+
+
+@dataclass(frozen=True)
+class Data:
+    part: Any
+
+
+@dataclass(frozen=True, slots=True)
+class Slotted:
+    part: Any
+
+
+class Record(msgspec.Struct, frozen=True):
+    part: Any
+
+
+@sendable("Objects.Model")
+class Model(pydantic.BaseModel, frozen=True):
+    part: Any
+
+
+@sendable("Objects.Attrs")
+@attrs.frozen
+class Attrs:
+    part: Any
+
+
+@sendable("Objects.Named")
+class Named(NamedTuple):
+    part: Any
+
+
+FROZEN = [Data, Slotted, Record, Model, Attrs, Named]
+
+
+@dataclass
+class LooseData:
+    part: Any
+
+
+class LooseRecord(msgspec.Struct):
+    part: Any
+
+
+@sendable("Objects.LooseModel")
+class LooseModel(pydantic.BaseModel):
+    part: Any
+
+
+@sendable("Objects.LooseAttrs")
+@attrs.define
+class LooseAttrs:
+    part: Any
+
+
+@sendable("Objects.Ordinary")
+class Ordinary:
+    def __init__(self, part):
+        self.part = part
+
+
+@sendable("Objects.Foreign", dump=vars, load=lambda fields: Foreign(**fields))
+class Foreign(Ordinary):
+    pass
+
+
+def with_map(test):
+    """Run a test with a map, on its node."""
+
+    @story
+    @functools.wraps(test)  # Its first parameter stands for the world.
+    async def run(world, **arguments):
+        host = await world.start("one")
+        await host.run(test, await host.run(host.node.maps.open, "m"), **arguments)
+
+    return run
+
+
+def nested(rng, value):
+    """The value within a random series of containers and frozen objects, and a function that takes it out."""
+    steps = []
+    for _ in range(rng.randrange(4)):
+        kind = rng.choice([list, tuple, dict, *FROZEN])
+        value = kind([value]) if kind in (list, tuple) else {0: value} if kind is dict else kind(part=value)
+        steps.insert(0, (lambda outer: outer.part) if kind in FROZEN else (lambda outer: outer[0]))
+    return value, lambda outer: functools.reduce(lambda part, step: step(part), steps, outer)
+
+
+# --- frozen and read-only ---------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("kind", "line"),
+    [
+        (LooseData, r"@dataclass\(frozen=True\)"),
+        (LooseRecord, r"class LooseRecord\(msgspec.Struct, frozen=True\)"),
+        (LooseModel, r"class LooseModel\(BaseModel, frozen=True\)"),
+        (LooseAttrs, "@attrs.frozen"),
+        (Ordinary, r"@dataclass\(frozen=True\)"),
+    ],
+)
+@with_map
+def test_an_object_that_is_not_frozen_is_refused_at_any_depth(m, kind, line):
+    rng = Random(line)
+    for _ in range(10):
+        with pytest.raises(TypeError, match=f"{line}.*sendable.*dump=.*load="):
+            m["key"] = nested(rng, kind(part=1))[0]
+    assert not m
+
+
+@pytest.mark.parametrize("seed", seeds(1, for_release=30))
+@with_map
+def test_all_that_a_frozen_object_holds_is_read_only_and_shared(m, seed):
+    rng = Random(seed)
+    for _ in range(60):
+        part = rng.choice([[1], {1: 2}, {1}])
+        value, take = nested(rng, rng.choice(FROZEN)(part=part))
+        m["key"] = value
+        with pytest.raises(TypeError, match="read-only"):
+            take(m["key"]).part.clear()
+        assert m["key"] == value and take(m["key"]) is take(m["key"])
+        assert CODEC.encode(m["key"]) == CODEC.encode(value)
+
+
+@sendable("Objects.Paths")
+class Paths(pydantic.BaseModel, frozen=True):
+    listed: list[pathlib.PurePosixPath]
+
+
+@with_map
+def test_a_value_that_was_read_travels_as_it_did_before(m):
+    for value in Record([Role.READER]), Record({"ann": [Role.READER]}), Paths(listed=["/a"]):
+        m["key"] = value
+        m["again"] = m["key"]
+        assert repr(m["key"]) == repr(m["again"]) == repr(value)
+
+
+@sendable("Objects.Indexed")
+@dataclass(frozen=True)
+class Indexed:
+    names: tuple[str, ...]
+
+    def __post_init__(self):
+        object.__setattr__(self, "_seen", [])
+
+
+@dataclass(frozen=True)
+class Caching:
+    @functools.cached_property
+    def seen(self):
+        return []
+
+
+@with_map
+def test_readers_share_nothing_that_they_can_change(m):
+    m.update(foreign=Data(Foreign([])), indexed=Indexed(()), caching=Caching())
+    for read in (lambda: m["foreign"].part.part, lambda: m["indexed"]._seen, lambda: m["caching"].seen):
+        read().append(1)
+        assert read() == []
+
+
+@pytest.mark.slow
+@with_map
+def test_an_array_that_a_class_makes_is_read_only(m):
+
+    @sendable("Objects.Vector")
+    @dataclass(frozen=True)
+    class Vector:
+        values: Any
+
+        def __post_init__(self):
+            object.__setattr__(self, "values", self.values / numpy.linalg.norm(self.values))
+
+    for seed in range(20):
+        m["key"] = Vector(numpy.random.default_rng(seed).random(300, dtype=numpy.float32))
+    with pytest.raises(ValueError, match="read-only"):
+        m["key"].values[0] = 1
+
+
+@with_map
+def test_a_setdefault_that_changes_nothing_is_allowed(m):
+    m["limits"] = {"burst": 5}
+    assert m["limits"].setdefault("burst", 1) == 5
+    with pytest.raises(TypeError, match="read-only"):
+        m["limits"].setdefault("rate", 1)
+
+
+YAML = """
+from barrel_p2p.term.read_only import read_only
+value = {"list": [1, {"set": {2}}]}
+held = read_only(value)
+import yaml
+assert yaml.dump(held) == yaml.safe_dump(held) == yaml.dump(value)
+print("ready", flush=True)
+"""
+
+
+@pytest.mark.slow
+def test_pyyaml_writes_plain_values_even_if_it_is_imported_after_the_read(tmp_path):
+    with Command("yaml", [sys.executable, "-c", YAML], log=tmp_path / "log") as program:
+        program.await_start()
+
+
+class Changer(GenServer):
+    done: ClassVar[list] = []
+
+    @method
+    async def change(self, value, take=None):
+        take(value).append(2)
+        self.done.append(take(value))
+
+    @method
+    async def stream(self, value):
+        value.append(2)
+        yield value
+
+
+@with_map
+async def test_a_typed_method_of_a_local_server_gets_plain_values(m):
+    rng, changer = Random(1), Changer.at(await Changer.start())
+    Changer.done.clear()
+    for _ in range(10):
+        m["key"], take = nested(rng, [1])
+        cast_method(changer.change, m["key"], take)
+        await changer.change(take=take, value=m["key"])
+        await changer.change({"own": [m["key"]]}, lambda own, take=take: take(own["own"][0]))
+        assert take(m["key"]) == [1]
+    assert Changer.done == [[1, 2]] * 30
+    m["key"] = [1]
+    assert [each async for each in changer.stream(m["key"])] == [[1, 2]]
+
+    own = [1]
+    await changer.change(own, lambda value: value)
+    own.append(own)
+    await changer.change(own, lambda value: value)
+    assert Changer.done[-1] is Changer.done[-2] is own, "any other value isn't copied"
+
+
+# --- fields of other versions -----------------------------------------------------------------------------------------
+
+
+def written_by_a_later_version(kind, **fields):
+    name = f"Elixir.Objects.{kind.__name__}" if kind in (Model, Named) else name_of(kind)
+    return {Atom("__struct__"): Atom(name)} | {Atom(name): value for name, value in fields.items()}
+
+
+def fields_in(m, key):
+    """What another node gets."""
+    return decode_without_objects(CODEC, CODEC.encode(m._find(key).value))
+
+
+@pytest.mark.parametrize("kind", [Data, Slotted, Record, Model, Named])
+@pytest.mark.parametrize("is_read", [False, True])
+@with_map
+def test_a_write_keeps_the_fields_that_this_class_does_not_know(m, kind, is_read):
+    inner = written_by_a_later_version(kind, part=[1], fallback="inner")
+    m["key"] = {"route": written_by_a_later_version(Data, part=inner, fallback="outer")}
+    old = m["key"]["route"] if is_read else Data(None)
+    m["key"] = {"route": replace(old, part=kind(part=2)), "other": Data(3)}
+    route, other = fields_in(m, "key").values()
+    assert (route["fallback"], route["part"]["fallback"], route["part"]["part"]) == ("outer", "inner", 2)
+    assert "fallback" not in other
+
+
+@dataclass(frozen=True)
+class Dropping:
+    part: Any
+    fallback: ClassVar[None]
+
+
+@dataclass(frozen=True)
+class Renaming:
+    piece: Any = None
+
+
+@with_map
+def test_another_class_a_removal_and_a_class_variable_drop_them(m):
+    for key, kind in ("class", Data), ("del", Data), ("variable", Dropping), ("misfit", Renaming):
+        m[key] = written_by_a_later_version(kind, part=1, fallback="kept")
+    del m["del"]
+    m.update({"class": Slotted(2), "del": Data(2), "variable": Dropping(2), "misfit": Renaming(2)})
+    assert [key for key in m if "fallback" in fields_in(m, key)] == ["misfit"]
+    assert dataclasses.astuple(m["misfit"]) == (2,)
