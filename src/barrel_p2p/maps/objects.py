@@ -10,9 +10,10 @@ from msgspec import Struct
 
 from barrel_p2p._native import holds_only
 from barrel_p2p.term import classes, fields, models, unknown_fields
+from barrel_p2p.term.attrs_classes import CACHED_HASH
 from barrel_p2p.term.read_only import SHARED
 from barrel_p2p.term.types import STRUCT, Atom
-from barrel_p2p.term.versions import Match
+from barrel_p2p.term.versions import Match, is_erased
 
 #: The bytes of a term have these if it has any object.
 STRUCT_BYTES: Final = STRUCT.encode()
@@ -81,9 +82,15 @@ def keep_unknown_fields(old: Any, new: Any) -> None:
 def _fields_as(kind: type, old: Any) -> tuple[dict[Any, Any], dict[Any, Any]] | None:
     """The known and the unknown fields of a value of this class. It may have stayed a struct."""
     if type(old) is kind:
-        unknown = unknown_fields.of(old)
-        return fields.of(old), {} if unknown is None else unknown.fields
-    if type(old) is dict and type(name := old.get(STRUCT)) is Atom and classes.find(name) is kind:
+        kept = unknown_fields.of(old)
+        known, unknown = fields.of(old), {} if kept is None else kept.fields
+    elif type(old) is dict and type(name := old.get(STRUCT)) is Atom and classes.find(name) is kind:
         match = Match(kind, old)
-        return match.attributes, match.unknown
-    return None
+        known, unknown = match.attributes, match.unknown
+    else:
+        return None
+    if hasattr(kind, "__attrs_attrs__"):  # Such a class is offered all attributes that arrive.
+        declared = {CACHED_HASH, *(field.name for field in kind.__attrs_attrs__)}
+        others = [name for name in known if name not in declared and not is_erased(kind, name)]
+        unknown = unknown | {Atom(name): known[name] for name in others}
+    return known, unknown

@@ -45,6 +45,7 @@ holders: Final[dict[str, type]] = {}
 names: Final[dict[type, Atom]] = {}  # under which the registered classes are written
 own_loads: Final[dict[type, Load]] = {}  # of the classes that were registered with one
 integer_names: Final[set[bytes]] = set()  # the names of the registered subclasses of ``int``
+with_renames: Final[set[type]] = set()  # the classes of which a struct has stayed a dict, for a renamed field
 _without_fields: Final[set[type]] = set()  # the classes that were no plain data when they were registered
 _unsearched: Final[list[type]] = []  # registered models, whose fields may name further models
 
@@ -203,6 +204,7 @@ def _as_struct(
     def reader(struct: dict[Any, Any]) -> Any:
         match = versions.Match(kind, struct)
         if match.may_be_renamed:
+            with_renames.add(kind)
             raise versions.Misfit(f"{match.difference()}, so a field may have been renamed")
         if made := match.absent & factories:
             text = f"it lacks the field {min(made)!r}, whose default_factory runs for a peer only if the class"

@@ -197,7 +197,14 @@ def copy_held(codec: Codec, value: Any) -> Any:
 
 def refuse_if_renamed(payload: Any) -> None:
     """Raise DecodeError if a part of a payload has stayed a struct, because one of its fields may have been renamed."""
-    waiting = [payload]
+    for match in renamed_within(payload):
+        name = classes.names.get(match.kind) or plain_classes.name_of(match.kind)
+        raise DecodeError(f"can't rebuild a stored {name}: {_ways_after_rename(match, PAYLOAD)}")
+
+
+def renamed_within(term: Any) -> Iterator[Match]:
+    """The structs within a term that may have a renamed field."""
+    waiting = [term]
     while waiting:
         each = waiting.pop()
         kind: Any = type(each)
@@ -208,7 +215,7 @@ def refuse_if_renamed(payload: Any) -> None:
             name = each.get(STRUCT)
             named = classes.find(name) if type(name) is Atom else None
             if named is not None and named not in classes.own_loads and (match := Match(named, each)).may_be_renamed:
-                raise DecodeError(f"can't rebuild a stored {name}: {_ways_after_rename(match, PAYLOAD)}")
+                yield match
         elif _has_fields(kind):
             waiting += (getattr(each, name, None) for name in fields_of(kind).written)
 

@@ -137,6 +137,8 @@ def incoming(struct: dict[Any, Any], exact: bool, keep: bool, none_atom: str = "
             _tell_missing(name)
             return struct
         struct = classes.with_names(struct, none_atom)
+        if classes.with_renames and models.is_model(kind) and kind not in classes.own_loads:
+            _refuse_renamed_parts(kind, struct)
         return (classes.read.get(name) or classes.of_plain_data(kind)[1])(struct)
     except MemoryError:
         raise
@@ -145,6 +147,13 @@ def incoming(struct: dict[Any, Any], exact: bool, keep: bool, none_atom: str = "
             stored.refuse_if_unregistered(name, kind)
         _tell_refusal(name, kind, error)
         return struct
+
+
+def _refuse_renamed_parts(kind: type, struct: dict[Any, Any]) -> None:
+    """The validation of a model would make a model of such a part, with the default of the new field."""
+    for match in stored.renamed_within(list(struct.values())):
+        if match.kind in (models.parts(kind) or ()):
+            raise versions.Misfit(f"a field of its {match.kind.__qualname__} may have been renamed")
 
 
 def refused(struct: dict[Any, Any], error: BaseException) -> None:

@@ -70,8 +70,7 @@ class Match:
             for name, part in struct.items():
                 if name != STRUCT and str(name) not in fields.known:
                     self.attributes.pop(str(name), None)
-                    is_erased = inspect.getattr_static(kind, str(name), True) is None or name in erased_fields(kind)
-                    (self.erased if is_erased else self.unknown)[name] = part
+                    (self.erased if is_erased(kind, str(name)) else self.unknown)[name] = part
 
     @property
     def may_be_renamed(self) -> bool:
@@ -110,6 +109,10 @@ class Match:
         elif not self.absent and is_first(self.kind, "unknown"):
             text = "values of %s have the unknown field %.80r, which is kept for other versions of the class"
             log.info(text, name, min(map(str, self.unknown)))
+
+
+def is_erased(kind: type, name: str) -> bool:
+    return inspect.getattr_static(kind, name, True) is None or name in erased_fields(kind)
 
 
 def attributes_of(struct: dict[Any, Any]) -> dict[str, Any]:

@@ -5,9 +5,10 @@ import enum
 from dataclasses import dataclass, field
 from functools import partial
 
+import pydantic
 import pytest
 
-from barrel_p2p import Atom
+from barrel_p2p import Atom, sendable
 from barrel_p2p.term.plain_classes import name_of
 from harness.internals import kernel_of
 from harness.logs import warnings_of
@@ -62,6 +63,29 @@ async def test_a_payload_with_a_renamed_field_stays_stored_until_its_handler_tak
     await host.start(lambda node: node.reminders.handle("invoice", lenient))
     await world.until(lambda: got)
     assert got == [[invoice(status="open", count=500)]]
+
+
+@sendable("Versions.Charge")
+class Charge(pydantic.BaseModel):
+    cents: int = 0
+
+
+@sendable("Versions.Bill")
+class Bill(pydantic.BaseModel):
+    charges: list[Charge]
+
+
+@story
+async def test_the_validation_of_a_payload_gives_no_renamed_field_its_default(world):
+    got = []
+    charge = {Atom("__struct__"): Atom("Elixir.Versions.Charge"), Atom("amount"): 500}
+    bill = {Atom("__struct__"): Atom("Elixir.Versions.Bill"), Atom("charges"): [charge]}
+    host = await world.start("one", lambda node: node.reminders.handle("bill", lambda key, bill: got.append(bill)))
+    await host.run(host.node.reminders.remind_after, ("bill", 1), 1, bill)
+    await host.run(host.node.reminders.remind_after, ("bill", 2), 1, Bill(charges=[Charge(cents=7)]))
+    await asyncio.sleep(20)
+    assert got == [Bill(charges=[Charge(cents=7)])]
+    assert warnings_of(world, "annotate the payload as `Charge | dict`")
 
 
 @story

@@ -270,7 +270,7 @@ async def test_a_typed_method_of_a_local_server_gets_plain_values(m):
 
 
 def written_by_a_later_version(kind, **fields):
-    name = f"Elixir.Objects.{kind.__name__}" if kind in (Model, Named) else name_of(kind)
+    name = f"Elixir.Objects.{kind.__name__}" if kind in (Model, Named, Attrs) else name_of(kind)
     return {Atom("__struct__"): Atom(name)} | {Atom(name): value for name, value in fields.items()}
 
 
@@ -279,7 +279,7 @@ def fields_in(m, key):
     return decode_without_objects(CODEC, CODEC.encode(m._find(key).value))
 
 
-@pytest.mark.parametrize("kind", [Data, Slotted, Record, Model, Named])
+@pytest.mark.parametrize("kind", FROZEN)
 @pytest.mark.parametrize("is_read", [False, True])
 @with_map
 def test_a_write_keeps_the_fields_that_this_class_does_not_know(m, kind, is_read):
