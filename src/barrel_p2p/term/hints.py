@@ -192,16 +192,19 @@ def _is_plain_enum(kind: Any) -> bool:
 
 def _classes_in(annotation: Any, names: dict[str, Any]) -> list[Any]:
     """The classes that an annotation allows, with ``object`` for each part that is more than a name."""
-    if isinstance(annotation, ForwardRef):
-        annotation = annotation.__forward_arg__
-    if isinstance(annotation, str):
-        try:
-            return _classes_in_source(ast.parse(annotation, mode="eval").body, names)
-        except (SyntaxError, RecursionError):  # any text, or an alias that stands for itself
-            return [object]
+    if isinstance(annotation, (str, ForwardRef)):
+        return _in_quotes(annotation, names, _classes_in_source)
     if get_origin(annotation) in (Union, UnionType):
         return [each for member in get_args(annotation) for each in _classes_in(member, names)]
     return [kind for kind, _ in alternatives(annotation)]
+
+
+def _in_quotes(annotation: str | ForwardRef, names: dict[str, Any], find: Callable[..., list[Any]]) -> list[Any]:
+    text = annotation if isinstance(annotation, str) else annotation.__forward_arg__
+    try:
+        return find(ast.parse(text, mode="eval").body, names)
+    except (SyntaxError, RecursionError):  # any text, or an alias that stands for itself
+        return [object]
 
 
 def _classes_in_source(source: ast.expr, names: dict[str, Any]) -> list[Any]:
@@ -223,13 +226,8 @@ def _classes_in_source(source: ast.expr, names: dict[str, Any]) -> list[Any]:
 
 def _items_in(annotation: Any, names: dict[str, Any]) -> list[Any]:
     """The classes of the items that an annotation allows, with ``object`` for each part that is no collection."""
-    if isinstance(annotation, ForwardRef):
-        annotation = annotation.__forward_arg__
-    if isinstance(annotation, str):
-        try:
-            return _items_in_source(ast.parse(annotation, mode="eval").body, names)
-        except (SyntaxError, RecursionError):
-            return [object]
+    if isinstance(annotation, (str, ForwardRef)):
+        return _in_quotes(annotation, names, _items_in_source)
     if get_origin(annotation) in (Union, UnionType):
         return [each for member in get_args(annotation) for each in _items_in(member, names)]
     found = []

@@ -14,24 +14,40 @@ from typing import Any, Final
 ULPS: Final = 16
 
 
-def is_rounded(one: Any, other: Any, ulps: int = ULPS) -> bool:
+def is_rounded(one: Any, other: Any) -> bool:
     """Whether two values are equal except for the last bits of their floats."""
-    kind: Any = type(one)
+    waiting = [(one, other, ULPS)]  # The codec takes deeper values than a recursion would.
+    entered = set()  # A value may have a cycle.
+    while waiting:
+        one, other, ulps = waiting.pop()
+        if one is other or (id(one), id(other)) in entered:
+            continue
+        if (pairs := _pairs_of_parts(one, other)) is not None:
+            entered.add((id(one), id(other)))
+            waiting += ((mine, theirs, ulps + len(pairs)) for mine, theirs in pairs)
+        elif not _is_rounded_leaf(one, other, ulps):
+            return False
+    return True
+
+
+def _pairs_of_parts(one: Any, other: Any) -> list[tuple[Any, Any]] | None:
+    """None unless both are containers or dataclasses of one shape."""
+    if isinstance(one, dict) and isinstance(other, dict) and one.keys() == other.keys():
+        return [(part, other.get(key)) for key, part in list(one.items())]
+    if any(isinstance(one, base) and isinstance(other, base) for base in (list, tuple)) and len(one) == len(other):
+        return list(zip(one, other, strict=False))
+    if type(one) is type(other) and dataclasses.is_dataclass(type(one)):
+        return [(getattr(one, each.name, None), getattr(other, each.name, None)) for each in dataclasses.fields(one)]
+    return None
+
+
+def _is_rounded_leaf(one: Any, other: Any, ulps: int) -> bool:
     if isinstance(one, float) and isinstance(other, float):
         return one == other or abs(one - other) <= ulps * math.ulp(min(abs(one), abs(other)))
-    if kind is getattr(sys.modules.get("numpy"), "ndarray", None):
-        return kind is type(other) and _is_rounded_array(one, other, ulps)
-    if isinstance(one, dict) and isinstance(other, dict):
-        return one.keys() == other.keys() and is_rounded(list(one.values()), [other[key] for key in one], ulps)
-    if any(isinstance(one, base) and isinstance(other, base) for base in (list, tuple)):
-        ulps += len(one)
-        return len(one) == len(other) and all(is_rounded(*pair, ulps) for pair in zip(one, other, strict=False))
-    if dataclasses.is_dataclass(kind) and kind is type(other):
-        names = [field.name for field in dataclasses.fields(kind)]
-        mine, theirs = ([getattr(each, name, None) for name in names] for each in (one, other))
-        return is_rounded(mine, theirs, ulps)
+    if type(one) is type(other) is getattr(sys.modules.get("numpy"), "ndarray", None):
+        return _is_rounded_array(one, other, ulps)
     try:
-        return one is other or bool(one == other)
+        return bool(one == other)
     except Exception:  # Some objects have no answer.
         return False
 
