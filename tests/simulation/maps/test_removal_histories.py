@@ -17,21 +17,22 @@ ALMOST_A_DAY_S = DAY_S - 3600  # The story itself takes some minutes.
 
 
 def copy_of(host):
-    return host.node.maps.open("m", persist=True)
-
-
-def shop(node):
-    node.maps.open("m", persist=True)
+    return host.node.maps.open("m")
 
 
 class History:
     """Each key is put once, and removed at most once. So ``expected`` doesn't depend on any clock."""
 
-    def __init__(self, world, hosts):
+    def __init__(self, world, ttls):
         self.world = world
-        self.hosts = hosts
+        self.ttls = ttls
+        self.hosts = []
         self.expected = set()
         self.events = []
+
+    def shop(self, node):
+        """Each run chooses its ``ttl_ms`` anew. No key lives long enough to expire."""
+        node.maps.open("m", persist=True, ttl_ms=self.world.rng.choice(self.ttls))
 
     def running(self):
         return [host for host in self.hosts if host.running]
@@ -58,7 +59,7 @@ class History:
         await event(host)
 
     async def start(self, host):
-        await host.start(shop, contact_nodes=[other.name for other in self.running()])
+        await host.start(self.shop, contact_nodes=[other.name for other in self.running()])
 
     async def stop(self, host):
         await host.stop()
@@ -74,7 +75,7 @@ class History:
 
     async def replace(self, host):
         """The old host never returns, so its heir first gets what it has."""
-        heir = await new_host(self.world, f"pod-{len(self.world.hosts)}").start(shop, contact_nodes=[host.name])
+        heir = await new_host(self.world, f"pod-{len(self.world.hosts)}").start(self.shop, contact_nodes=[host.name])
         await asyncio.sleep(TIDY_AND_ROUND_S)
         await host.stop()
         self.hosts[self.hosts.index(host)] = heir
@@ -92,9 +93,10 @@ class History:
         await self.world.until(lambda: all(dict(copy_of(host)) == dict(copy_of(first)) for host in others))
 
 
-async def keys_after_history(world):
+async def keys_after_history(world, ttls=(None,)):
     """Return the history, and the keys on which all copies have agreed."""
-    history = History(world, await world.cluster(world.rng.randint(2, 4), shop))
+    history = History(world, ttls)
+    history.hosts = await world.cluster(world.rng.randint(2, 4), history.shop)
     for step in range(STEPS):
         await history.write(step)
         await history.disturb()
@@ -106,7 +108,8 @@ async def keys_after_history(world):
 
 @pytest.mark.parametrize("seed", seeds(4, for_release=200))
 def test_no_key_returns_or_is_lost_within_a_day(seed):
-    history, keys = World(seed).play(keys_after_history)
+    ttls = (None, 2000 * DAY_S, 7000 * DAY_S) if seed % 2 else (None,)
+    history, keys = World(seed).play(lambda world: keys_after_history(world, ttls))
     assert keys == history.expected, history.events
 
 

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from barrel_p2p.maps.disk import MapFile
 from barrel_p2p.replication.map_state import HARD_HORIZONS
 from harness.replication.past import DAY_S, skip_time
 from harness.stories import story
@@ -56,3 +57,15 @@ async def test_the_time_in_which_a_node_is_down_does_not_age_its_tombstones(worl
 
     skip_time(world, 5 * 3600)
     await world.until(lambda: tokens(stays.node).statistics().tombstones == 0, within=10)
+
+
+@story
+async def test_a_file_without_a_note_of_its_downtime_tells_by_its_version_vector(world, monkeypatch):
+    monkeypatch.setattr(MapFile, "_downtime_notes", lambda file: [])  # as up to 0.13.0
+    host = await world.start("one", tokens)
+    await host.run(tokens(host.node).discard, "leaked")
+    await host.stop()
+    skip_time(world, 2 * DAY_S)
+    await host.start()
+    await asyncio.sleep(20)
+    assert tokens(host.node).statistics().tombstones == 1
