@@ -127,9 +127,15 @@ class Options(MembershipOptions):
     the name of that node."""
     listen_host: str | None = None
     """IP address to bind. None: the IP address in the node's name, or 127.0.0.1 for ``localhost``. For another DNS
-    name it is 0.0.0.0, or :: if that name has only IPv6 addresses."""
+    name it is 0.0.0.0, or :: unless that name has an IPv4 address at the start."""
     listen_port: int = 0
     """Port to bind: a UDP port over QUIC, else a TCP port. 0 takes a free port, as in OTP."""
+    advertise_port: int | None = None
+    """UDP port at which others reach this node, if a container or a router publishes ``listen_port`` under another
+    number. The node's name then has the outside host. None: the port on which it listens."""
+    observable: bool = False
+    """Let other nodes look at this node, as ``barrel dashboard`` and ``barrel top`` do. They see names, numbers and
+    some keys of entities, and can change nothing."""
     epmd_port: int | None = None
     """TCP port of epmd on all machines. None: ``ERL_EPMD_PORT``, or 4369 as in OTP."""
     start_epmd: bool = False
@@ -349,6 +355,12 @@ class Options(MembershipOptions):
             between("listen_port", 0, 65536 - 2 * self.slots, "with these slots a port")
             can_be_found = self.over_tcp or self.listen_port != 0 or self.discovery_dir is not None
             require("slots", can_be_found, "none", ": workers need a discovery_dir or a listen_port to find each other")
+        if self.advertise_port is not None:
+            between("advertise_port", 1, 65536 - 2 * self.slots if self.slots else 65535, "a port")
+            require("advertise_port", not self.over_tcp, "none", f": over {self.proto_dist}, epmd tells the port")
+            require(
+                "advertise_port", self.listen_port != 0, "none", ": nobody can publish a free port, so set listen_port"
+            )
         if self.offload_workers is not None:
             between("offload_workers", 1, 1_000, "a whole number")
         for name in (

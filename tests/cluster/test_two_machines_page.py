@@ -47,7 +47,7 @@ class Machine:
             cwd=self.directory,
             env=self._environ,
             stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT if not line.startswith("barrel start") else None,
+            stderr=subprocess.STDOUT if "barrel start" not in line else None,
             text=True,
         )
 
@@ -105,3 +105,6 @@ def test_the_archive_takes_uploads_obeys_its_flag_and_outlasts_an_outage(tmp_pat
         assert by_systemd.wait(120) == 0
         block_until(lambda: upload().startswith(f"{first.name} has "), 60)
         assert by_hand.poll() is None
+
+        stack.callback(stack.enter_context(first.start("env " + command("METRICS_PORT").removesuffix("&"))).kill)
+        block_until(lambda: upload().startswith(f"archive-2@{first.host.address} has "), 60)

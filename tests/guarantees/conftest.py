@@ -15,7 +15,7 @@ async def site(request, tmp_path):
     with Switch(mark.args[0] if mark else 2) as switch:
         site = Site(switch, tmp_path)
         try:
-            async with asyncio.timeout(LIMIT_S):
+            async with asyncio.timeout(mark.kwargs.get("limit_s", LIMIT_S) if mark else LIMIT_S):
                 yield site
         finally:
             await asyncio.gather(*(host.kill() for host in site.started), return_exceptions=True)

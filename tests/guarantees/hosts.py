@@ -129,9 +129,9 @@ class Site:
         options = {"listen_port": PORT, "contact_nodes": [self.name(0)], "auto_init": True, **options}
         return await self._start(machine, ahead_s, name or self.name(machine), options, first)
 
-    async def client(self, machine: int, first: Callable[[Any], Any] = program.nothing) -> Host:
-        """Start a client, which joins through the node of its machine."""
-        return await self._start(machine, 0, None, {"contact_nodes": [self.name(machine)]}, first)
+    async def client(self, machine: int, first: Callable[[Any], Any] = program.nothing, **options: Any) -> Host:
+        """Start a client. By default, it joins through the node of its machine."""
+        return await self._start(machine, 0, None, {"contact_nodes": [self.name(machine)], **options}, first)
 
     async def _start(self, machine: int, ahead_s: float, name: Any, options: dict[str, Any], first: Any) -> Host:
         host = Host(machine, self.directory / f"machine-{machine}")

@@ -33,7 +33,7 @@ TABLE: dict[str, Advice] = {
     "unknown_address": Advice(
         "address",
         HERE,
-        "Pass the node's address, or the discovery directory that it uses (--discovery-dir).",
+        "Pass a member of its cluster (--via), the discovery directory that it uses (--discovery-dir), or its address:",
         ("barrel doctor {node} --peers {node}=HOST:PORT",),
     ),
     "unreachable": Advice(

@@ -18,7 +18,7 @@ from barrel_p2p.cli import logs
 from barrel_p2p.cli.arguments import Parser, given
 from barrel_p2p.cli.identity import alive_name, home, own_host, runs_with_first_key, seat
 from barrel_p2p.distribution.connect.establish import LAST_WORDS_SECONDS
-from barrel_p2p.net.discovery.lookup import Answer, Discovery
+from barrel_p2p.net.discovery.lookup import NAME, Answer, Discovery, Source
 from barrel_p2p.node.config import Given, check_options
 from barrel_p2p.options import Options
 from barrel_p2p.term.node_name import file_name_of, host_of, validate_node_name
@@ -26,11 +26,12 @@ from barrel_p2p.term.node_name import file_name_of, host_of, validate_node_name
 #: Options that a file or a variable sets for the user's node. They don't hold for the temporary one.
 _OF_THE_NODE = frozenset({
     "name", "app", "data_dir", "listen_host", "published", "log_level", "json_logs", "observable", "ready_file",
-    "slots", "max_unauthenticated", "contact_nodes",  # with contacts it would join the cluster
+    "slots", "max_unauthenticated", "advertise_port", "contact_nodes",  # with contacts it would join the cluster
 })  # fmt: skip
-_NO_ARGUMENTS = frozenset(
-    {"listen_host", "listen_port", "published", "max_share_bytes", "max_unauthenticated", "ready_file", "slots"}
-)
+_NO_ARGUMENTS = frozenset({
+    "listen_host", "listen_port", "advertise_port", "published", "max_share_bytes", "max_unauthenticated",
+    "observable", "ready_file", "slots",
+})  # fmt: skip
 _ARGUMENTS = frozenset(Options.__dataclass_fields__) - _NO_ARGUMENTS | {"log_level"}
 #: Arguments that matter to a short visit. The help leaves out the others, which are accepted as well.
 _IN_HELP = frozenset({
@@ -65,6 +66,7 @@ class Client(Struct):
 
     Attributes:
         data_dir: The directory that the user gave, with the key of another node. None for the key of this command.
+        stated: What a member has said about the target, if one was asked.
         answers: What each place of discovery said, after ``find``.
     """
 
@@ -72,6 +74,7 @@ class Client(Struct):
     target: Atom
     options: Options
     data_dir: Path | None
+    stated: Answer | None = None
     answers: list[Answer] = field(default_factory=list)
 
     async def find(self) -> list[tuple[str, int]]:
@@ -86,13 +89,21 @@ class Client(Struct):
             self.answers.append(Answer(f"the discovery directory {directory}", "does not exist"))
             directory = None
         async for answer in Discovery(options, directory).ask(self.target):
-            self.answers.append(answer)
-            if answer.addresses:
-                return list(answer.addresses)
+            for each in (self.stated, answer) if self.stated and answer.place == NAME else (answer,):
+                self.answers.append(each)
+                if each.addresses:
+                    return list(each.addresses)
         return []
+
+    @property
+    def has_guessed(self) -> bool:
+        """Whether ``find`` knows only the host of the target."""
+        return bool(self.answers) and self.answers[-1].place == NAME
 
     async def dial(self, address: tuple[str, int] | None) -> None:
         """Connect by one address. If we refuse the target, wait until it has read the reason."""
+        if self.has_guessed or (self.stated is not None and self.stated in self.answers):
+            self.node._kernel.carrier.locator.given_source = Source.GUESS
         try:
             await self.node.connect(self.target, address)
         except (AuthError, HandshakeError) as error:
@@ -113,7 +124,7 @@ class Client(Struct):
                 await self.dial(address)
                 return
             except NotConnected as error:
-                failure = error
+                failure = failure or error
         said = "; ".join(f"{answer.place} {answer.text}" for answer in self.answers)
         if failure is None:
             raise NotConnected(f"nobody knows where {self.target} listens: {said}", "unknown_address")

@@ -13,9 +13,9 @@ from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.checklist import Checklist
 from barrel_p2p.cli.client import Client, client, client_parser
 from barrel_p2p.cli.exits import NOT_CONNECTED, OK
+from barrel_p2p.cli.stated_address import ask_member
 from barrel_p2p.distribution.flags import DEFAULT, MANDATORY, Flags, explain
 from barrel_p2p.net.discovery.epmd import Epmd
-from barrel_p2p.net.discovery.lookup import DEFAULT_PORT
 from barrel_p2p.options import DEFAULT_COOKIE
 from barrel_p2p.support.platform.shell import quoted
 from barrel_p2p.term.node_name import have_same_form, host_of
@@ -23,6 +23,8 @@ from barrel_p2p.term.node_name import have_same_form, host_of
 TEXT = """\
 Connect to a node step by step. If a step fails, explain whose fault it is and what to do. Exit status 0 if all is well,
 3 if not.
+
+A node on a free port of another machine is known only to its cluster. --via asks a member where it listens.
 
 With --proto-dist inet_tcp or inet_tls it connects to a stock Erlang node.
 
@@ -32,6 +34,7 @@ directory: --as alice@10.0.0.1 --data-dir data/alice@10.0.0.1
 EXAMPLES = (
     "barrel doctor bob@127.0.0.1",
     "barrel doctor bob@10.0.0.2 --config node.toml",
+    "barrel doctor worker-3@10.0.0.2 --via seed@10.0.0.1",
     "barrel doctor erl@10.0.0.2 --proto-dist inet_tcp --cookie secret",
     "barrel doctor bob@10.0.0.2 --as alice@10.0.0.1 --data-dir data/alice@10.0.0.1",
 )
@@ -45,12 +48,16 @@ MAX_NAMES = 20  # shown of those that epmd knows
 
 
 def parser(name: str) -> Parser:
-    return client_parser(name, TEXT, EXAMPLES)
+    made = client_parser(name, TEXT, EXAMPLES)
+    made.add_argument("--via", metavar="MEMBER", help="also ask this member of its cluster where the node listens")
+    return made
 
 
 async def run(arguments: argparse.Namespace) -> int:
+    stated = None if arguments.via is None else await ask_member(arguments)
     try:
         async with client(arguments, connects=False) as visitor:
+            visitor.stated = stated
             return await (TcpExamination if visitor.options.over_tcp else Examination)(visitor).run()
     except NotConnected as error:
         if error.reason != "no_epmd":
@@ -111,7 +118,8 @@ class Examination:
     async def _find(self) -> list[tuple[str, int]]:
         """The addresses to try. If there are none, the failed step is in the list already."""
         addresses = await self.visitor.find()
-        said = [f"{answer.place} {answer.text}" for answer in self.visitor.answers]
+        answers = dict.fromkeys(filter(None, [*self.visitor.answers, self.visitor.stated]))
+        said = [f"{answer.place} {answer.text}" for answer in answers]
         if addresses:
             self.list.passed("address", ", ".join(f"{host}:{port}" for host, port in addresses), said)
         else:
@@ -122,10 +130,11 @@ class Examination:
     async def _no_transport(self, error: NotConnected, *, last: bool) -> None:
         host, port = self.address
         notes = []
-        if self._is_guess(port):
+        if self.visitor.has_guessed:
             notes.append(
                 f"The port {port} is a guess: no place of discovery lists {self.target}, only its address is known. "
-                "Run this command in the directory where the node was started, or add --discovery-dir or --peers."
+                "Add --via with a member of its cluster. Or run this command in the directory where the node was "
+                "started, or add --discovery-dir or --peers."
             )
         if not last:
             notes.append("The next address is tried.")
@@ -135,10 +144,6 @@ class Examination:
                 "add --proto-dist inet_tcp."
             )
         self.list.failed("transport", str(error), self._advice(error.reason, code=error.code), notes)
-
-    def _is_guess(self, port: int) -> bool:
-        places = [answer.place for answer in self.visitor.answers if answer.addresses]
-        return places[:1] == ["its name"] and port == (self.visitor.options.listen_port or DEFAULT_PORT)
 
     async def _is_in_epmd(self, host: str) -> bool:
         try:

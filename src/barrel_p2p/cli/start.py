@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from barrel_p2p import Atom, Entity, Exit, Node, export_observer, receive
+from barrel_p2p import Atom, Entity, Exit, Node, receive
 from barrel_p2p.cli import logs
 from barrel_p2p.cli.arguments import Parser, given
 from barrel_p2p.cli.exits import FAILED, OK, Usage
@@ -185,8 +185,6 @@ def _serve(node: Node, options: Options, command: CommandOptions, app: App | Non
     is_new = not options.derives_keys and options.slots is None and not (data_dir / "keys" / "node.key").exists()
 
     def up() -> None:
-        if command.observable:
-            export_observer(node)
         _announce(node, options, Path(node.options.data_dir or data_dir), is_new, as_json=command.json_logs)
         logging.getLogger().setLevel(command.log_level.upper())
 

@@ -141,6 +141,9 @@ class ServiceContext(Clock, Protocol):
     def is_connected(self, peer: Atom) -> bool:
         """Return whether ``send`` reaches a peer without a dial. Its channel may be about to close for idleness."""
 
+    def unreached(self, peer: Atom) -> str | None:
+        """Say that a dial waits for a peer or has failed, and where."""
+
     def refusal(self, peer: Atom) -> str | None:
         """Say why the last dial failed, if the peer has answered and an operator must fix something."""
 

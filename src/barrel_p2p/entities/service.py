@@ -285,7 +285,8 @@ class EntitiesService(PeerListener, NodeService):
             origin = printable(f"{settings.get('quorum_origin', '')!s:.300}")
             return f"{kind!r} has only {living} of the {quorum} hosts of its quorum: start more hosts{origin}"
         if owner is not None:
-            return f"{owner} has not started it yet; its init may be slow, or it waits for a dead node or a quorum"
+            waits = f"{owner} has not started it yet; its init may be slow, or it waits for a dead node or a quorum"
+            return self._context.unreached(owner) or waits
         text = f"no living node hosts {kind!r}: call node.entities.register(ItsClass) on one, or on its quorum"
         if not self._context.channels and not self._context.options.contact_nodes:
             text += ". If you have, this node can't know, because it has joined no cluster: give it contact_nodes"

@@ -1,17 +1,16 @@
-"""Tells all nodes where a member that has just started listens, because name servers may still have its old address.
+"""The address hints of 0.13.0, which knows no stated addresses. A cluster without such a node has no hints.
 
-A replaced pod keeps its host name, and gets another address. Its neighbours have a connection, so they know the address
-that works. Each node passes their hint on once, and gives a new neighbour all that it has::
+A hint says where a member with a DNS name listens that has just started, because name servers may still have its old
+address. Its neighbours make the hint. Each node passes it on once, and gives a new neighbour all that it has::
 
     [{Node, Creation, Ip, Port, SecondsLeft}]
 
-A hint is only one more address for a dial, and the node must still prove its key there. So there are no hints over TCP.
-They take no broadcast, because that would reach the programs of Erlang nodes.
+Neighbours of 0.13.0 also get each stated IP address in this form.
 """
 
 from __future__ import annotations
 
-import ipaddress
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from msgspec import Struct
@@ -19,14 +18,16 @@ from msgspec import Struct
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel, Urgency
 from barrel_p2p.distribution.kernel import Kernel
+from barrel_p2p.membership.node_leases import NodeLeases
 from barrel_p2p.membership.peer import State
 from barrel_p2p.membership.table import MembershipTable
-from barrel_p2p.net.discovery.lookup import is_ip
+from barrel_p2p.net.discovery.lookup import is_ip, is_loopback
+from barrel_p2p.net.discovery.stated import Stated
 from barrel_p2p.options import Address
 from barrel_p2p.overlay.hyparview.events import Notification, PeerUp
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.support.clock import Timers
-from barrel_p2p.term.node_name import host_of, is_node_name
+from barrel_p2p.term.node_name import has_ephemeral_name, host_of, is_node_name
 from barrel_p2p.term.types import Atom
 
 NAME: Final = Atom(Feature.ADDRESS_HINTS.value)
@@ -47,16 +48,21 @@ class _Hint(Struct, frozen=True):
 
 
 class AddressHints:
-    def __init__(self, kernel: Kernel, overlay: Overlay, table: MembershipTable) -> None:
+    def __init__(
+        self,
+        kernel: Kernel,
+        overlay: Overlay,
+        table: MembershipTable,
+        leases: NodeLeases,
+        stated_by: Callable[[Atom], Stated | None],
+    ) -> None:
         self._kernel = kernel
         self._overlay = overlay
         self._table = table
+        self._leases = leases
+        self._stated_by = stated_by
         self._hints: dict[_Run, _Hint] = {}  # the latest last, until each expires
         self._expiries = Timers(kernel)  # by run
-        # A hook may know only the configured addresses, and a hint must not lead around its relay.
-        self._dials_hints = not kernel.options.over_tcp and kernel.options.on_address is None
-        if self._dials_hints:
-            kernel.carrier.hint_for = self.address_of
         if not kernel.options.over_tcp:
             kernel.serve(NAME, self._received)
             overlay.listen(self._view_changed)
@@ -64,19 +70,43 @@ class AddressHints:
     def stop(self) -> None:
         self._expiries.close()
 
-    def address_of(self, node: Atom) -> Address | None:
+    def address_of(self, node: Atom) -> Stated | None:
         """The address of the node's latest run, unless that run is gone."""
         for run, hint in reversed(self._hints.items()):
             if run.node == node:
                 is_gone = self._table[node].run(run.creation).state in (State.DEAD, State.ENDED)
-                return None if is_gone else hint.address
+                ip, port = hint.address
+                return None if is_gone else Stated(port=port, ip=ip, may_be_mapped=True)
         return None
+
+    def stated(self, node: Atom) -> None:
+        """A node has stated a new address."""
+        for neighbour in self._overlay.linked:
+            self._translate([node], neighbour)
+
+    def _translate(self, nodes: Iterable[Atom], neighbour: Atom) -> None:
+        if not self._needs_hints(neighbour) or self._kernel.is_client:
+            return
+        entries = []
+        for node in nodes:
+            stated, creation = self._stated_by(node), self._leases.creation(node)
+            if stated is not None and stated.ip and not has_ephemeral_name(node):
+                entries.append((node, creation, stated.ip, stated.port, LIFE_S))
+        if entries:
+            self._kernel.send(neighbour, NAME, entries[:MAX_HINTS], urgency=Urgency.ALWAYS)
+
+    def _needs_hints(self, peer: Atom) -> bool:
+        channel = self._kernel.channel(peer)
+        return channel is not None and channel.is_python and not channel.understands(Feature.STATED_ADDRESSES)
 
     def _view_changed(self, what: Notification) -> None:
         if not isinstance(what, PeerUp):
             return
         neighbour = Atom(what.peer)
         self._send(list(self._hints), [neighbour])
+        if not self._needs_hints(neighbour):
+            return
+        self._translate(self._leases.nodes(), neighbour)
         channel, address = self._kernel.channel(neighbour), self._overlay.address_of(neighbour)
         if channel is None or channel.is_client or channel.started_by is None or address is None:
             return
@@ -87,13 +117,13 @@ class AddressHints:
     def _received(self, channel: Channel, message: Any) -> None:
         if not isinstance(message, list):
             return
-        is_from_this_machine = _is_loopback(channel.connection.peer_address[0])
+        is_from_this_machine = is_loopback(channel.connection.peer_address[0])
         news = []
         for entry in message[:MAX_HINTS]:
             match entry:
                 case (Atom() as node, int(creation), str(ip), int(port), int(left_s)):
                     run, address = _Run(node, creation), (ip, port)
-                    is_usable = _is_valid(run, address) and (is_from_this_machine or not _is_loopback(ip))
+                    is_usable = _is_valid(run, address) and (is_from_this_machine or not is_loopback(ip))
                     if is_usable and self._add(run, address, min(left_s, LIFE_S)):
                         news.append(run)
         self._pass_on(news, source=channel.name)
@@ -101,12 +131,12 @@ class AddressHints:
     def _add(self, run: _Run, address: Address, left_s: float) -> bool:
         """Keep a hint. Return whether it is news."""
         needs_dns = run.node != self._kernel.name and not is_ip(host_of(run.node))
-        if not needs_dns or left_s <= 0 or run in self._hints or len(self._hints) >= MAX_HINTS:
+        has_stated = self._stated_by(run.node) is not None and self._leases.creation(run.node) == run.creation
+        if not needs_dns or has_stated or left_s <= 0 or run in self._hints or len(self._hints) >= MAX_HINTS:
             return False
         self._hints[run] = _Hint(address, self._kernel.now() + left_s)
         self._expiries.start(run, left_s, self._hints.pop, run)
-        if self._dials_hints:
-            self._kernel.carrier.hint_arrived(run.node, address)
+        self._kernel.carrier.check_address(run.node)
         return True
 
     def _pass_on(self, runs: list[_Run], *, source: Atom) -> None:
@@ -131,7 +161,3 @@ def _is_valid(run: _Run, address: Address) -> bool:
     ip, port = address
     is_address = len(ip) <= MAX_IP_LENGTH and is_ip(ip) and 0 < port <= 0xFFFF
     return is_address and is_node_name(run.node) and 0 <= run.creation <= MAX_CREATION
-
-
-def _is_loopback(host: str) -> bool:
-    return is_ip(host) and ipaddress.ip_address(host).is_loopback

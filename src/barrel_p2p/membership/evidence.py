@@ -154,6 +154,13 @@ class Evidence:
                 path = PathState.DIALLED_CLOSED
         self._put(replace(peer, path=path))
 
+    def address_changed(self, node: Atom) -> None:
+        """Dials to another address say nothing about the new one."""
+        peer = self._table[node]
+        self._closed_dials.pop(node, None)
+        if peer.dial_failure is not None and not peer.was_killed:
+            self._put(replace(peer, path=PathState.ANSWERS, dial_failure=None))
+
     def probed(self, node: Atom, answers: bool) -> None:
         peer = self._table[node]
         if not peer.has_closed_port:

@@ -8,9 +8,10 @@ from typing import Final
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel, Urgency
 from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.membership.addresses import Addresses
 from barrel_p2p.membership.lease_table import MAX_NODES
 from barrel_p2p.membership.node_leases import Heartbeat, NodeLeases
-from barrel_p2p.membership.packing import HeartbeatTable, Malformed
+from barrel_p2p.membership.packing import HeartbeatTable, Malformed, Message, without_addresses
 from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.term.types import Atom
 
@@ -26,11 +27,13 @@ class HeartbeatExchange:
         context: ServiceContext,
         leases: NodeLeases,
         table: MembershipTable,
+        addresses: Addresses,
         received: Callable[[Channel, object], None],
     ) -> None:
         self._context = context
         self._leases = leases
         self._table = table
+        self._addresses = addresses
         self._received = received
         self._outgoing = HeartbeatTable()
         # An entry stays until the channel closes, or misses a message.
@@ -60,6 +63,25 @@ class HeartbeatExchange:
         if packing:
             self._send_packed(heartbeats, packing)
 
+    def greet(self, channel: Channel) -> None:
+        """Send a new neighbour the table at once, so that it has the addresses before its copy of the leases."""
+        if not self._in_step:
+            self._outgoing = HeartbeatTable()
+            self._outgoing.pack(self._leases.living(), self._addresses.of)
+        if channel not in self._in_step:
+            self._in_step.add(channel)
+            self._send_to(channel, self._outgoing.snapshot())
+
+    def find_address(self, node: Atom) -> None:
+        """Look in the neighbours' tables for the address of a run whose lease has just arrived."""
+        for incoming in self._incoming.values():
+            self._read_address(incoming, node)
+
+    def _read_address(self, incoming: HeartbeatTable, node: Atom) -> None:
+        found = incoming.address_of(node)
+        if found is None or self._addresses.offer(node, *found):
+            incoming.unread.pop(node, None)
+
     def withhold(self) -> None:
         """Send one empty message in place of our heartbeats, so that nobody takes them for stuck.
 
@@ -78,8 +100,6 @@ class HeartbeatExchange:
         self._withholding.discard(channel)
         self._in_step.discard(channel)
         self._incoming.pop(channel, None)
-        if not self._in_step:  # Else the next neighbour would get the names of past nodes.
-            self._outgoing = HeartbeatTable()
 
     def _news(self, channels: list[Channel]) -> dict[Atom, Heartbeat]:
         """Members hear of clients from each other, so a client between members doesn't pass those heartbeats on."""
@@ -91,15 +111,18 @@ class HeartbeatExchange:
 
     def _send_packed(self, heartbeats: dict[Atom, Heartbeat], channels: list[Channel]) -> None:
         if len(self._outgoing) > 2 * min(self._table.count, MAX_NODES):  # Most slots belong to past nodes.
-            self._outgoing = HeartbeatTable()
             self._in_step.clear()
         for channel in channels:
-            if channel not in self._in_step:
-                self._context.send(channel.name, PACKED, self._outgoing.snapshot(), urgency=Urgency.ALWAYS)
+            self.greet(channel)
         self._in_step = set(channels)
-        message = self._outgoing.pack(heartbeats)
+        message = self._outgoing.pack(heartbeats, self._addresses.of)
         for channel in channels:
-            self._context.send(channel.name, PACKED, message, urgency=Urgency.ALWAYS)
+            self._send_to(channel, message)
+
+    def _send_to(self, channel: Channel, message: Message) -> None:
+        if not channel.understands(Feature.STATED_ADDRESSES):
+            message = without_addresses(message)
+        self._context.send(channel.name, PACKED, message, urgency=Urgency.ALWAYS)
 
     def _take_plain(self, channel: Channel, message: object) -> None:
         if isinstance(message, dict) and not message:
@@ -110,12 +133,16 @@ class HeartbeatExchange:
     def _unpack(self, channel: Channel, message: object) -> None:
         if channel not in self._incoming:
             self._incoming[channel] = HeartbeatTable()
+        incoming = self._incoming[channel]
         try:
-            heartbeats = self._incoming[channel].unpack(message)
+            heartbeats = incoming.unpack(message)
         except Malformed as error:
             self.forget(channel)
             channel.break_off(f"malformed heartbeats: {error}")
-        else:
-            if channel.name in heartbeats:
-                self._withholding.discard(channel)
-            self._received(channel, heartbeats)
+            return
+        if channel.name in heartbeats:
+            self._withholding.discard(channel)
+        self._received(channel, heartbeats)
+        if incoming.unread:  # A table has no heartbeats, but its addresses may be new.
+            for node in [node for node in heartbeats or incoming.unread if node in incoming.unread]:
+                self._read_address(incoming, node)

@@ -248,6 +248,15 @@ class NodeLeases(LeaseTable):
         self.urgent = False
         return heartbeats
 
+    def living(self) -> dict[Atom, Heartbeat]:
+        return self._heartbeats_of(self.nodes())
+
+    def pass_on(self, node: Atom) -> None:
+        """Let the neighbours get the latest heartbeat of a living node soon, because it has a new address."""
+        if node != self._node and self.alive(node):
+            self._renewed[node] = None
+            self.urgent = True
+
     def goodbyes(self) -> dict[Atom, Heartbeat]:
         """The goodbyes of the nodes that may still have a lease elsewhere, including our own."""
         leases = self._leases.items()
@@ -408,7 +417,7 @@ class NodeLeases(LeaseTable):
     def snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
         """All leases, each with the time that it has left. Erlang nodes have no use for them."""
         if python:
-            yield self._heartbeats_of(self.nodes()) | self._beat(wall_ms)
+            yield self.living() | self._beat(wall_ms)
 
     def tidy(self, wall_ms: int) -> Applied:
         """Forget old heartbeats. Leases end by ``Tick``."""

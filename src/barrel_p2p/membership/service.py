@@ -17,7 +17,7 @@ from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.distribution.routine import routine_level
-from barrel_p2p.membership.address_hints import AddressHints
+from barrel_p2p.membership.addresses import Addresses
 from barrel_p2p.membership.arrivals import Arrivals
 from barrel_p2p.membership.clock_watch import ClockWatch
 from barrel_p2p.membership.erlang.leases import HEARTBEAT_MS, ErlangLeases, Heartbeat
@@ -77,6 +77,7 @@ class Membership(PeerListener, NodeService):
 
     Attributes:
         table: The record of each node.
+        addresses: Where the nodes say that they listen.
         own_lease: Tells when this node is back after other members may have counted it as dead.
         paths: A service tells it for whom it waits, so that the record shows a silent path.
         relays: Chooses the way around a silent path.
@@ -114,7 +115,7 @@ class Membership(PeerListener, NodeService):
         self.on_erlang_disconnect: Final[list[Callable[[Atom, Atom], None]]] = []
         self._repairs = OverlayRepairs(overlay, self.table, self._node_leases.is_at_risk, context.rng)
         self._farewell = Farewell(context, self._node_leases, self.table)
-        self._address_hints = AddressHints(context, overlay, self.table)
+        self.addresses: Final = Addresses(context, overlay, self.table, self._node_leases, self._address_changed)
         self._clock_watch = ClockWatch(context.name, replication.clock)
         self._instance = replication.open(NODE_LEASES, self._node_leases, notify=self._changed)
         self._erlang_instance = replication.open(ERLANG_LEASES, self._erlang_leases, notify=self._changed)
@@ -122,7 +123,7 @@ class Membership(PeerListener, NodeService):
         self._broadcasts = overlay.broadcasts
         self._broadcasts.set_urgent(NODE_LEASES, True)
         self._broadcasts.set_urgent(ERLANG_LEASES, True)
-        self._heartbeats = HeartbeatExchange(context, self._node_leases, self.table, self._received)
+        self._heartbeats = HeartbeatExchange(context, self._node_leases, self.table, self.addresses, self._received)
         context.listen(self)
         overlay.listen(self._view_changed)
         overlay.broadcasts.known_since = self.started_by
@@ -210,7 +211,7 @@ class Membership(PeerListener, NodeService):
         """Tell the others that this node stops. Wait until that has left, because a closed channel drops it."""
         self._timers.close()
         self._transport_probes.cancel()
-        self._address_hints.stop()
+        self.addresses.stop()
         self._changes.clear()
         await self.paths.stop()
         neighbours = self._replication.neighbours
@@ -306,6 +307,7 @@ class Membership(PeerListener, NodeService):
         if self._context.now() >= self._next_sweep:
             self._next_sweep = self._context.now() + SWEEP_S
             self._evidence.sweep(self._context.now())
+            self.addresses.sweep()
             self._tell_watchers()
 
     def _vouch(self) -> None:
@@ -354,10 +356,16 @@ class Membership(PeerListener, NodeService):
         if isinstance(what, PeerUp):
             self._timers.ensure("greet", NEIGHBOUR_DELAY_S, self._greet_neighbour)
             self.own_lease.heard(Atom(what.peer), self._context.now())
+            self.addresses.review_own()
             if what.kind == "python":
                 self._heard_at[Atom(what.peer)] = self._context.now()
+                self._send_addresses(Atom(what.peer))
             else:  # The copy that a new neighbour gets renews our lease there.
                 self.own_lease.beat_for_erlang(self._context.now())
+
+    def _send_addresses(self, neighbour: Atom) -> None:
+        if (channel := self._context.channel(neighbour)) is not None:
+            self._heartbeats.greet(channel)
 
     def _greet_neighbour(self) -> None:
         self._write_tick(beat=True, broadcast=self._replication.mixed or self.table.mixed, late_ms=self._late_ms())
@@ -450,6 +458,9 @@ class Membership(PeerListener, NodeService):
 
     def _changed(self, changes: Sequence[NodeAlive | NodeDead | NodeRestarted]) -> None:
         """Report changes in order. One message can have thousands, so the event loop turns in between."""
+        for change in changes:
+            self._heartbeats.find_address(change.node)
+            self.addresses.lease_changed()
         self._pass_on_urgent()
         self._farewell.leases_changed()
         self._changes.extend(changes)
@@ -458,6 +469,17 @@ class Membership(PeerListener, NodeService):
         self._reporting = True
         if len(self._changes) > 1 or self._report_next():
             self._context.defer(self._report_next)
+
+    def _address_changed(self, node: Atom) -> None:
+        if node == self._context.name:
+            self._timers.ensure("greet", NEIGHBOUR_DELAY_S, self._greet_neighbour)
+            return
+        self._node_leases.pass_on(node)
+        self._pass_on_urgent()
+        self._context.carrier.check_address(node)
+        self._evidence.address_changed(node)
+        if not self._reporting:  # else the next report tells the watchers
+            self._tell_watchers()
 
     def _report_next(self) -> bool:
         """Report one change. Return whether there are more."""
@@ -491,7 +513,7 @@ class Membership(PeerListener, NodeService):
         if change.has_arrived:
             self._overlay.tell(PeerReturned(peer.name))
             if change.before.lease_creation not in (None, peer.lease_creation):
-                self._context.carrier.node_restarted(peer.name)
+                self._context.carrier.check_address(peer.name)
         if peer.is_connected and change.before.is_connected and peer.path is not change.before.path:
             self._overlay.path_changed(peer.name, answers=peer.path is PathState.ANSWERS)
             self._replication.path_changed(peer.name, answers=peer.path is PathState.ANSWERS)

@@ -172,7 +172,8 @@ class QuicTransport(Transport):
             if answered:  # a node rate-limits its refusals, and ignores further dialers after its Retry
                 text = f"{where} answered, but did not finish the handshake within {timeout:g} s. It may be busy"
                 raise NotConnected(text, "busy") from None
-            raise NotConnected(f"no answer from {where} (UDP) within {timeout:g} s", "no_answer") from None
+            text = f"no answer from {where} (UDP) within {timeout:g} s: it is down, or a firewall blocks that port"
+            raise NotConnected(text, "no_answer") from None
         except BaseException:
             connection.close(GAVE_WAY, "dial cancelled")
             raise

@@ -66,7 +66,7 @@ def client(**options: Unpack[NodeOptions]) -> Node:
     In a notebook, use ``await node.start()`` and ``await node.stop()`` instead of the block.
 
     Args:
-        options: The options of ``Node``, except ``data_dir``. A client ignores the ``data_dir``, ``listen_port`` and
+        options: The options of ``Node``, except ``data_dir``. A client ignores the ``data_dir``, the ports and the
             ``ready_file`` of the file that ``BARREL_CONFIG`` names. It also leaves any ``ready_file`` alone while a
             node with a name has that file.
 

@@ -65,7 +65,7 @@ def export_observer(node: Node) -> None:
         export_observer(node)
 
     Every node that can connect sees names of nodes, processes, services and schedules, keys of running entities, texts
-    of errors, and counts. It sees no states, and can change nothing. ``barrel start --observable`` calls this function.
+    of errors, and counts. It sees no states, and can change nothing. The option ``observable`` calls this function.
     """
     if node.exports.find(MODULE, SNAPSHOT) is None:
         observer = Observer(node)

@@ -17,7 +17,6 @@ from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.errors import BarrelError, NotConnected
 from barrel_p2p.metrics.instruments import JOINED, LEFT, PEER_DOWN, PEER_UP, PENDING_TIMEOUT, SHUFFLE
 from barrel_p2p.net.discovery.contacts import Contacts
-from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.options import Address
 from barrel_p2p.overlay.api import Gossip
 from barrel_p2p.overlay.backlog import Backlog
@@ -66,7 +65,8 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         self._addresses = addresses
         self._found_addresses: dict[Atom, Address] = {}  # of contacts, until ``MAX_FOUND`` others have followed
         self._contacts = Contacts(kernel.options.contact_nodes, slot=kernel.carrier.slot)
-        self._wire = HyParViewWire(kernel.name, kernel.listen_address)
+        ip, port = kernel.listen_address
+        self._wire = HyParViewWire(kernel.name, (ip, kernel.options.advertise_port or port))
         # An entry stays until the node shows a membership, or its channel closes.
         self._strangers: dict[Atom, None] = {}  # Erlang nodes over TCP: most have no membership
         self._alone = True
@@ -112,6 +112,13 @@ class Overlay(PeerDriver, PeerListener, NodeService):
     def is_silent(self, peer: Atom) -> bool:
         return self._machine.is_silent(peer)
 
+    def is_contact(self, peer: Atom) -> bool:
+        return peer in self._contacted
+
+    def redials(self, peer: Atom) -> bool:
+        """Whether a node is a lost neighbour that this node still looks for."""
+        return self._machine.redials(peer)
+
     def is_first(self, neighbour: events.PeerUp) -> bool:
         """Whether a new neighbour links this node to a cluster that it didn't have."""
         if neighbour.is_client:
@@ -140,7 +147,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
     def address_of(self, peer: Atom) -> Address | None:
         """Where a connected peer listens, if that is known. Over TCP, epmd knows."""
         channel = self._connections.up(peer)
-        if channel is None or not isinstance(channel.connection, QuicConnection):
+        if channel is None or self._tcp:
             return None
         if channel.connection.address is not None:
             return channel.connection.address

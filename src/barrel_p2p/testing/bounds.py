@@ -53,6 +53,7 @@ SHARES: Final = 16  # each node may take a sixteenth of that
 SHARE: Final = "bytes of one node's services on another one"
 KEYS: Final = tuple(range(16))  # of the shared map, which users write
 _OF_ENTRIES: Final = (".map._live", ".map._dead", ".map._queues")  # at most one row for each entry
+_OF_HEARTBEATS: Final = ("_rows", "_slots", "_addresses", "unread")
 _OF_WRITERS: Final = (
     *(f".seen.{table}" for table in ("_spans", "_heard", "recent")),
     *(f".{kind}.{table}" for kind in ("past", "unshared") for table in ("_digests", "_digests[]", "_days", "sums")),
@@ -104,7 +105,8 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         "leases._unconfirmed": nodes,
         "erlang_leases._emitted": nodes,
         "_table._peers": 2 * nodes + 1,
-        **dict.fromkeys(("_outgoing._rows", "_outgoing._slots", "_incoming[]._rows", "_incoming[]._slots"), MAX_SLOTS),
+        **{f"{end}.{table}": MAX_SLOTS for end in ("_outgoing", "_incoming[]") for table in _OF_HEARTBEATS},
+        "addresses._entries": 2 * nodes + 1,
         "_search._searches": search.MAX_SEARCHES + len(KEYS),
         "._gone": MAX_GONE,
         "table._alive": 2 * nodes + 1,

@@ -77,7 +77,7 @@ async def test_a_heartbeat_disproves_a_dial_to_a_wrong_port_for_good(world):
     changes = []
     service_of(new.node, Membership).watch(changes.append)
 
-    async def refuse(name):
+    async def refuse(name, port):
         raise NotConnected("nobody listens on that port", "unreachable")
 
     new.port.listener._try = refuse

@@ -6,8 +6,8 @@ import asyncio
 import inspect
 import ipaddress
 import logging
+import socket
 from abc import ABC, abstractmethod
-from collections.abc import Callable
 from typing import ClassVar, Final
 
 from msgspec.structs import replace
@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from barrel_p2p.auth.keys import NodeKeys
 from barrel_p2p.disk.directory import DataDir
 from barrel_p2p.distribution.announcement import OURS
-from barrel_p2p.distribution.connect.dials import Dials, Reached, race
+from barrel_p2p.distribution.connect.dials import NOT_THERE, Dials, Reached, race
 from barrel_p2p.distribution.connect.establish import (
     Accepting,
     Attempt,
@@ -30,8 +30,10 @@ from barrel_p2p.distribution.flags import DEFAULT, Flags
 from barrel_p2p.errors import BarrelError, ConfigError, NotConnected
 from barrel_p2p.net.connection import Connection
 from barrel_p2p.net.discovery.dns import HostResolver
+from barrel_p2p.net.discovery.locator import Locator
 from barrel_p2p.net.discovery.lookup import FURTHER_ADDRESS_S, Found, addresses_of, resolved
 from barrel_p2p.net.discovery.slots import Slot
+from barrel_p2p.net.host_watch import DISCARD_PORT, source_address
 from barrel_p2p.net.inbox import Scheduler
 from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.tcp import TcpTransport
@@ -51,8 +53,7 @@ class Carrier(ABC):
 
     Attributes:
         keys: Identity and pins. None over TCP, which has no keys.
-        former_addresses: Where nodes listened once. Over QUIC they are tried in place of a guessed port.
-        hint_for: Returns the address at which other members have seen a node, if they have told. Membership sets it.
+        locator: Chooses the addresses of a dial, except over TCP.
         is_client: The role that this node announces.
         slot: The slot of this node, which knows the other workers and their ports.
         cork: Postpones the flushes of a QUIC transport, once ``start`` was called.
@@ -70,8 +71,6 @@ class Carrier(ABC):
         self, name: Atom, options: Options, data_dir: DataDir, addresses: dict[Atom, Address], counts: HandshakeCounts
     ) -> None:
         self.keys: NodeKeys | None = None
-        self.former_addresses: dict[Atom, Address] = {}  # until joining releases the former member
-        self.hint_for: Callable[[Atom], Address | None] = lambda name: None
         self.is_client = has_ephemeral_name(name)
         self._name = name
         self._options = options
@@ -81,6 +80,7 @@ class Carrier(ABC):
         self._counts = counts
         self._transport = None
         self._resolve = HostResolver()
+        self.locator = Locator(options, addresses, self._resolve)
 
     @abstractmethod
     async def prepare(self) -> int:
@@ -102,19 +102,23 @@ class Carrier(ABC):
         untried, attempt.untried = attempt.untried, []
         with self._counts.connecting():
             if untried:
-                reached = await self._connect_after_refusal(attempt.name, untried)
+                reached = await self._connect_after_refusal(attempt, untried)
             else:
-                reached = await self._connect(attempt.name)
-        attempt.untried = reached.untried
+                reached = await self._connect(attempt)
+        attempt.address, attempt.untried = reached.address, reached.untried
         return self._dialing(reached.connection, self._settings, attempt)
 
-    def node_restarted(self, name: Atom) -> None:
+    def check_address(self, name: Atom) -> None:
         """Let a dial that waits for a node begin again, if the node has another address now."""
         self._dials.check_address(name, self._lookup)
 
-    def hint_arrived(self, name: Atom, address: Address) -> None:
-        """Let a dial that waits for a node use the new result of ``hint_for``."""
-        self._dials.offer_address(name, address)
+    def dialled_addresses(self, name: Atom) -> list[Address]:
+        """Where a dial waits for the first answer of a node."""
+        return self._dials.addresses(name)
+
+    def source_towards(self, ip: str) -> str | None:
+        """The address from which this host sends to another one. None if there is no route."""
+        return source_address((ip, DISCARD_PORT))
 
     async def ways_to(self, name: Atom, address: Address) -> list[Way]:
         """Ask the user's hook ``on_address`` how to reach ``name`` at ``address``. Each way has an IP address.
@@ -158,71 +162,86 @@ class Carrier(ABC):
     @abstractmethod
     async def _connect_to(self, name: Atom, address: Address, way: Way) -> Connection: ...
 
-    async def _connect(self, name: Atom) -> Reached:
+    async def _connect(self, attempt: Attempt) -> Reached:
+        name, cluster = attempt.name, self.locator.cluster
         while True:
-            found = await self._lookup_or_hint(name)
-            reached = await self._dials.run(name, found, self._connect_with_hint(name, found))
-            if reached is not None:
-                return reached
+            stated = cluster.lease_of(name).stated
+            attempt.set_by_user = []
+            try:
+                found = await self._lookup(name)
+                if found.source.is_setting:
+                    attempt.set_by_user = found.addresses
+                reached = await self._dials.run(name, found, self._connect_with_fallbacks(attempt, found))
+            except NotConnected:
+                if not attempt.set_by_user:
+                    await cluster.await_address(name)
+                if cluster.lease_of(name).stated in (None, stated):
+                    raise
+            else:
+                if reached is not None:
+                    return reached
+            attempt.dead_ends.clear()  # The node has moved.
 
-    async def _connect_after_refusal(self, name: Atom, untried: list[Address]) -> Reached:
+    async def _connect_after_refusal(self, attempt: Attempt, untried: list[Address]) -> Reached:
         """The refusal may be the node's own answer, so a silent address must not hold it back for long."""
-        failure = NotConnected(f"no further address of {name} answers", "no_answer")
+        failure = NotConnected(f"no further address of {attempt.name} answers", "no_answer")
         for index, address in enumerate(untried):
             try:
                 async with asyncio.timeout(FURTHER_ADDRESS_S):
-                    connection, _ = await self._connect_to_any(name, Found([address]))
+                    reached = await self._connect_to_any(attempt, [address])
             except TimeoutError:
                 continue
             except NotConnected as error:
                 failure = error  # It may say that the node is busy, and the attempt then starts again.
             else:
-                return Reached(connection, untried[index + 1 :])
+                return reached._replace(untried=untried[index + 1 :])
         raise failure
 
-    async def _lookup_or_hint(self, name: Atom) -> Found:
-        """Name servers also cache the answer that a name doesn't exist."""
+    async def _connect_with_fallbacks(self, attempt: Attempt, found: Found) -> Reached:
+        fallbacks = [address for address in dict.fromkeys(found.fallbacks) if address not in found.addresses]
         try:
-            return await self._lookup(name)
-        except NotConnected:
-            hint = self.hint_for(name)
-            if hint is None:
+            return await self._race(attempt, found.addresses, fallbacks)
+        except NotConnected as error:
+            if found.doubt is None:
                 raise
-            return Found([hint])
+            raise NotConnected(f"{found.doubt()}: {error}", error.reason, error.code) from None
 
-    async def _connect_with_hint(self, name: Atom, found: Found) -> Reached:
-        """Either the lookup or the hint may lead nowhere from here, so neither waits for the other's timeout."""
-        hint = self.hint_for(name)
-        if hint is None or hint in found.addresses:
-            return await self._connect_to_any(name, found)
+    async def _race(self, attempt: Attempt, addresses: list[Address], fallbacks: list[Address]) -> Reached:
+        """Any of them may lead nowhere from here, so no fallback waits for the timeout of the addresses before it."""
+        if not fallbacks:
+            return await self._connect_to_any(attempt, addresses)
 
-        async def by_lookup() -> Reached:
-            connection, untried = await self._connect_to_any(name, found)
-            return Reached(connection, [*untried, hint])
+        async def by_addresses() -> Reached:
+            reached = await self._connect_to_any(attempt, addresses)
+            return reached._replace(untried=[*reached.untried, *fallbacks])
 
-        async def by_hint() -> Reached:
-            connection, _ = await self._connect_to_any(name, Found([hint]))
-            return Reached(connection, found.addresses)
+        async def by_fallbacks() -> Reached:
+            reached = await self._race(attempt, fallbacks[:1], fallbacks[1:])
+            return reached._replace(untried=[*reached.untried, *addresses])
 
-        return await race(by_lookup, by_hint)
+        return await race(by_addresses, by_fallbacks)
 
-    async def _connect_to_any(self, name: Atom, found: Found) -> Reached:
+    async def _connect_to_any(self, attempt: Attempt, addresses: list[Address]) -> Reached:
         """Connect to the first address that answers. If none does, raise the error of the last one that was dialled."""
+        name = attempt.name
         no_way = NotConnected(f"{name} has no address", "unknown_address")
         no_answer = None
-        addresses, doubt = found
         for index, address in enumerate(addresses):
+            if address in attempt.dead_ends:
+                no_answer = NotConnected(*attempt.dead_ends[address])
+                continue
             try:
                 ways = await self.ways_to(name, address)
             except NotConnected as error:
                 ways, no_way = [], error
             for way in ways:
                 try:
-                    return Reached(await self._connect_to(name, address, way), addresses[index + 1 :])
+                    return Reached(await self._connect_to(name, address, way), address, addresses[index + 1 :])
                 except NotConnected as error:
                     no_answer = error
-        failure = no_answer or no_way
-        raise failure if doubt is None else NotConnected(f"{doubt()}: {failure}", failure.reason, failure.code)
+            if ways and no_answer is not None and no_answer.reason in NOT_THERE:
+                attempt.dead_ends[address] = str(no_answer), no_answer.reason
+        raise no_answer or no_way
 
     def _accept(self, connection: Connection) -> None:
         self._accepting(connection, self._settings)
@@ -297,7 +316,9 @@ class Carrier(ABC):
             return str(ipaddress.ip_address(host))
         except ValueError:
             found = await resolved(host, self._resolve)
-            return "::" if found and all(":" in address for address in found) else "0.0.0.0"
+            if not found:  # The name may get its records later, and of either family.
+                return "::" if socket.has_dualstack_ipv6() else "0.0.0.0"
+            return "::" if all(":" in address for address in found) else "0.0.0.0"
 
 
 def _needs_secret(name: Atom, cause: str) -> ConfigError:

@@ -21,7 +21,8 @@ from barrel_p2p.distribution.flags import Flags
 from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.net import certificate, reset_key
-from barrel_p2p.net.discovery.lookup import Discovery, Found, addresses_of
+from barrel_p2p.net.discovery.lookup import Discovery, Found
+from barrel_p2p.net.host_watch import has_address
 from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.options import Address, Way
@@ -136,30 +137,14 @@ class QuicCarrier(Carrier):
                 stack.push_async_callback(self._transport.close)
 
     async def _lookup(self, name: Atom) -> Found:
-        known = self._addresses.get(name)
-        if known is not None:
-            return Found(await addresses_of(*known, self._resolve))
-        return await self._discover(name)
-
-    async def _discover(self, name: Atom) -> Found:
-        former = self.former_addresses.get(name)
-        if former is None:
-            return await self._discovery.lookup(name)
-        try:
-            found = await self._discovery.lookup(name)
-        except NotConnected:
-            return Found([former])
-        if found.doubt is None:
-            return found
-        # The host in the name comes first, because a host name may have a new address by now.
-        return Found(list(dict.fromkeys([*((host, former[1]) for host, _ in found.addresses), former])))
+        return await self.locator.lookup(name, self._discovery.lookup)
 
     def _listens_at(self, address: Address) -> bool:
         if self._published is None or address[1] != self._published[1]:
             return False
         host, own_host = address[0], self._published[0]
         if own_host in ("0.0.0.0", "::"):
-            return host in (LOOPBACK, host_of(self._name))
+            return host in (LOOPBACK, host_of(self._name)) or has_address(host)
         return host == own_host
 
     async def _connect_to(self, name: Atom, address: Address, way: Way) -> QuicConnection:

@@ -56,6 +56,7 @@ _LOST: Final = ("connection_closed", "net_tick_timeout")
 MAX_AWAY: Final = 1024  # unreachable nodes that are remembered, so that each is logged once
 MAX_AWAY_CLIENTS: Final = 32  # of these
 MAX_WHY: Final = 1000  # characters of the reason that is remembered of each
+MAX_SHOWN: Final = 3  # addresses in an error
 PROBE_SECONDS: Final = 1.0  # many round trips, yet short for a peer that waits to be let in
 FOLLOW_SECONDS: Final = 1.0  # for the same reason
 ARRIVAL_STEP: Final = 0.005  # seconds between two looks at handshakes, which take a few milliseconds
@@ -168,6 +169,17 @@ class Connections(Driver):
         """Say that a node is unreachable, and why."""
         known = self._away.get(name)
         return f"{name} is not reachable: {known.why}" if known else f"the connection to {name} was closed"
+
+    def unreached(self, name: Atom) -> str | None:
+        """Say that a dial waits for a node or has failed, and where. None if nothing speaks against a connection."""
+        if addresses := self._carrier.dialled_addresses(name):
+            where = " or ".join(f"{host}:{port}" for host, port in addresses[:MAX_SHOWN])
+            protocol = "TCP" if self._options.over_tcp else "UDP"
+            return (
+                f"{name} is not reachable: it hasn't answered at {where} ({protocol}). Check that it runs, and that no "
+                "firewall blocks that port"
+            )
+        return self.away(name) if self.failure(name) or self.refused_by(name) else None
 
     @property
     def channels(self) -> dict[Atom, Channel]:

@@ -1,8 +1,8 @@
 """Keeps a dial from waiting at the old address of a node that has restarted elsewhere.
 
 A replaced pod keeps its name, and its old address falls silent. All messages for the new pod would wait behind that
-dial until its timeout. So a dial begins again when a lookup gives another answer, and it also tries an address that
-other members have seen.
+dial until its timeout. So a dial begins again when a lookup gives another answer, and its fallbacks don't wait for that
+timeout.
 """
 
 from __future__ import annotations
@@ -17,18 +17,20 @@ from msgspec import Struct
 
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.net.connection import GAVE_WAY, Connection
-from barrel_p2p.net.discovery.lookup import Found
+from barrel_p2p.net.discovery.lookup import FURTHER_ADDRESS_S, Found
 from barrel_p2p.options import Address
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.types import Atom
 
 HEAD_START_S: Final = 0.25  # of one way over the next, as in Happy Eyeballs (RFC 8305, section 5)
+NOT_THERE: Final = ("unreachable", "no_answer", "unknown_address")  # the reasons of a dial that has met no such node
 
 
 class Reached(NamedTuple):
-    """A new connection, and the addresses that are left if it turns out to lead to another node."""
+    """A new connection to ``address``, and the addresses that are left if it turns out to lead to another node."""
 
     connection: Connection
+    address: Address
     untried: list[Address]
 
 
@@ -70,26 +72,34 @@ class Dials:
 
     def check_address(self, name: Atom, lookup: Callable[[Atom], Awaitable[Found]]) -> None:
         dial = self._waiting.get(name)
-        if dial is not None and dial.check is None:
-            dial.check = start_task(self._check(name, dial, lookup))
+        if dial is None:
+            return
+        if dial.check is not None:
+            dial.check.cancel()
+        dial.check = start_task(self._check(name, dial, lookup))
 
-    def offer_address(self, name: Atom, address: Address) -> None:
-        """Let a dial that waits begin again, unless its lookup has found this address too."""
+    def addresses(self, name: Atom) -> list[Address]:
+        """Where a dial waits for a node."""
         dial = self._waiting.get(name)
-        if dial is not None and address not in dial.found.addresses:
-            dial.restart()
+        return [] if dial is None else _all_of(dial.found)
 
     async def _check(self, name: Atom, dial: _Dial, lookup: Callable[[Atom], Awaitable[Found]]) -> None:
         with suppress(NotConnected, OSError):
             found = await lookup(name)
-            if set(found.addresses) != set(dial.found.addresses):
+            if set(_all_of(found)) != set(_all_of(dial.found)):
                 dial.restart()
+
+
+def _all_of(found: Found) -> list[Address]:
+    return list(dict.fromkeys([*found.addresses, *found.fallbacks]))
 
 
 async def race(first: Connecting, second: Connecting) -> Reached:
     """Return the connection that comes sooner. ``second`` begins when ``first`` has failed or used its head start.
 
-    If both fail, this raises the error of ``first``.
+    After a closed port at ``first``, ``second`` gets only a short time. A firewall may keep it silent for ever, and it
+    must not hide for long that a node was killed. If both fail, this raises the error of ``first``, unless only
+    ``second`` has met a node.
     """
     tasks = [start_task(first())]
     winner = None
@@ -98,8 +108,12 @@ async def race(first: Connecting, second: Connecting) -> Reached:
         if not _has_connected(tasks[0]):
             tasks.append(start_task(second()))
         while not any(map(_has_connected, tasks)) and (running := [task for task in tasks if not task.done()]):
-            await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
-        winner = next(filter(_has_connected, tasks), tasks[0])
+            timeout = FURTHER_ADDRESS_S if _failure_of(tasks[0]) == "unreachable" else None
+            done, _ = await asyncio.wait(running, timeout=timeout, return_when=asyncio.FIRST_COMPLETED)
+            if not done:
+                break
+        answered = [task for task in tasks if _failure_of(task) not in (None, "", *NOT_THERE)]
+        winner = next(filter(_has_connected, tasks), answered[0] if answered else tasks[0])
         return winner.result()
     finally:
         for task in tasks:
@@ -110,6 +124,12 @@ async def race(first: Connecting, second: Connecting) -> Reached:
 
 def _has_connected(task: asyncio.Task[Reached]) -> bool:
     return task.done() and not task.cancelled() and task.exception() is None
+
+
+def _failure_of(task: asyncio.Task[Reached]) -> str | None:
+    """The reason of the ``NotConnected`` that a task has raised."""
+    error = task.exception() if task.done() and not task.cancelled() else None
+    return error.reason if isinstance(error, NotConnected) else None
 
 
 def _discard(task: asyncio.Task[Reached]) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 from weakref import WeakKeyDictionary
@@ -115,10 +116,15 @@ class PathStats:
 
 
 class Migration:
-    """Moves the connections of one node. The user's hook ``on_address`` chooses the new path."""
+    """Moves the connections of one node. The user's hook ``on_address`` chooses the new path.
+
+    Attributes:
+        on_host_change: Functions to call when this host has got or lost an address or a route.
+    """
 
     def __init__(self, connections: Connections, runtime: Runtime, carrier: Carrier) -> None:
         self.connections = connections
+        self.on_host_change: list[Callable[[], None]] = []
         self._runtime = runtime
         self._carrier = carrier
         self._moving: dict[Atom, asyncio.Future[None]] = {}  # until the move ends
@@ -244,6 +250,7 @@ class HostFollower(PeerListener):
             self._looks[channel] = _Look(source, local, began_at_source=source == local)
 
     def addresses_changed(self) -> None:
+        self._tell_watchers()
         for channel in self._connections.channels.values():
             connection, look = quic(channel), self._looks[channel]
             source = _source_of(connection)
@@ -260,6 +267,7 @@ class HostFollower(PeerListener):
                 self._connections.show_address(channel.name)
 
     def routes_changed(self) -> None:
+        self._tell_watchers()
         for channel in self._connections.channels.values():
             connection, look = quic(channel), self._looks[channel]
             if connection.is_pinned or not look.began_at_source:
@@ -274,6 +282,10 @@ class HostFollower(PeerListener):
                 spawn(self._move, channel)
             elif channel.is_python:
                 self._connections.show_address(channel.name)  # only the peer can move the connection
+
+    def _tell_watchers(self) -> None:
+        for watcher in self._migration.on_host_change:
+            watcher()
 
     async def _move(self, channel: Channel) -> None:
         connection = quic(channel)

@@ -239,12 +239,12 @@ class JoiningService(Driver, PeerListener, NodeService):
                 self.tell(events.Answered(peer))
             case events.Dial(peer, address):
                 if address is not None:
-                    self._kernel.carrier.former_addresses[Atom(peer)] = address
+                    self._kernel.carrier.locator.former[Atom(peer)] = address
                 self._kernel.dial(Atom(peer), "joining")
             case events.Link(peer):
                 self._overlay.link(Atom(peer))
             case events.Release(peer):
-                self._kernel.carrier.former_addresses.pop(Atom(peer), None)
+                self._kernel.carrier.locator.former.pop(Atom(peer), None)
                 self._overlay.idle.release(Atom(peer))
             case events.Save(former):
                 self._save(former)

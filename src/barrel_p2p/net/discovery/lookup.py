@@ -6,7 +6,8 @@ Each dial asks these places in order, until one of them knows the name:
 2. The user's function ``backend``, which may ask a service catalogue.
 3. The shared directory of endpoint files (``endpoint_files.py``).
 4. The DNS service records of the host after the ``@``, if they are switched on (``dns.py``). They contain the port.
-5. The host after the ``@`` itself, with the port on which this node listens, or 4433.
+5. The host after the ``@`` itself, with the port on which this node listens, and with 4433. That is only a guess, which
+   ``locator.py`` replaces by the address that the node has stated.
 
 The Erlang library has the places 1, 3 and 5. An outdated answer costs one failed dial. A host with several addresses
 yields several candidates, in the resolver's order.
@@ -22,6 +23,7 @@ import inspect
 import ipaddress
 import logging
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from enum import Enum, auto
 from pathlib import Path
 from typing import NamedTuple
 
@@ -44,7 +46,7 @@ BACKEND_TIMEOUT = 5.0  # seconds for the user's function
 FURTHER_ADDRESS_S = 2.0
 MAX_ADDRESSES = 64  # of one answer; to bound the dials that an answer can cause
 
-NAME = "its name"  # the last place
+STATIC_TABLE, FUNCTION, NAME = "the static table", "the discover function", "its name"  # places, for people
 
 _log = logging.getLogger("barrel_p2p.discovery")
 
@@ -57,13 +59,33 @@ class Answer(Struct, frozen=True):
     addresses: tuple[Address, ...] = ()
 
 
+class Source(Enum):
+    """Where the addresses of a node come from."""
+
+    GIVEN = auto()  # to ``connect``, or by epmd
+    PEERS = auto()
+    BACKEND = auto()
+    RECORD = auto()  # an endpoint file or a service record
+    STATED = auto()  # by the node itself, now or earlier
+    GUESS = auto()
+
+    @property
+    def is_setting(self) -> bool:
+        """Whether an operator can correct the address. Only then is it a fault if another node answers there."""
+        return self not in (Source.STATED, Source.GUESS)
+
+
 class Found(NamedTuple):
     """The addresses of a node, the best first. There is at least one.
 
-    ``doubt`` is there if the port is a guess. It returns the beginning of the error if no address answers.
+    Attributes:
+        fallbacks: Each is dialled too, once the addresses before it have failed or used their head start.
+        doubt: Returns the beginning of the error if no address answers.
     """
 
     addresses: list[Address]
+    source: Source = Source.GIVEN
+    fallbacks: Sequence[Address] = ()
     doubt: Callable[[], str] | None = None
 
 
@@ -73,7 +95,7 @@ class Discovery:
     Example::
 
         discovery = Discovery(Options(peers={"bob@10.0.0.2": ("10.0.0.2", 9100)}), "data/discovery")
-        addresses, _ = await discovery.lookup("bob@10.0.0.2")
+        found = await discovery.lookup("bob@10.0.0.2")
 
     Args:
         options: Has the static table (``peers``), the user's function (``discover``) and ``dns_srv``.
@@ -115,8 +137,7 @@ class Discovery:
         async with contextlib.aclosing(self.ask(name)) as answers:  # else the event loop starts a task to close it
             async for answer in answers:
                 if answer.addresses:
-                    doubt = functools.partial(self._doubt, name, tried) if answer.place == NAME else None
-                    return Found(list(answer.addresses), doubt)
+                    return self._found(name, answer, tried)
                 tried.append(f"{answer.place} {answer.text}")
         raise NotConnected(f"nobody knows where {name} listens: {'; '.join(tried)}", "unknown_address")
 
@@ -129,15 +150,25 @@ class Discovery:
         node = validate_node_name(name)
         host = host_of(node)
         listed = self._static.get(node)
-        yield await self._answer("the static table", "does not list it" if listed is None else [listed])
+        yield await self._answer(STATIC_TABLE, "does not list it" if listed is None else [listed])
         if self._backend is not None:
-            yield await self._answer("the discover function", await _of_backend(self._backend, node))
+            yield await self._answer(FUNCTION, await _of_backend(self._backend, node))
         if self._files is not None and (path := self._files.path(node)) is not None:
             entry = self._files.read(path)
             yield await self._answer(str(path), entry if isinstance(entry, str) else [entry])
         if self._services is not None and not is_ip(host):
             yield await self._answer(f"the DNS record {SERVICE}.{host}", await _of_services(self._services, node))
-        yield await self._answer(NAME, [(host, self._port_of(node) or DEFAULT_PORT)])
+        ports = dict.fromkeys([self._port_of(node) or DEFAULT_PORT, DEFAULT_PORT])
+        yield await self._answer(NAME, [(host, port) for port in ports])
+
+    def _found(self, name: str, answer: Answer, tried: list[str]) -> Found:
+        if answer.place != NAME:
+            sources = {STATIC_TABLE: Source.PEERS, FUNCTION: Source.BACKEND}
+            return Found(list(answer.addresses), sources.get(answer.place, Source.RECORD))
+        _, first_port = answer.addresses[0]
+        first = [address for address in answer.addresses if address[1] == first_port]
+        others = [address for address in answer.addresses if address[1] != first_port]
+        return Found(first, Source.GUESS, others, functools.partial(self._doubt, name, tried))
 
     async def _answer(self, place: str, entries: Sequence[Address] | str) -> Answer:
         """Resolve the entries of a place. A text says why it has none."""
@@ -153,8 +184,8 @@ class Discovery:
 
     async def _all_resolved(self, entries: Sequence[Address]) -> list[list[str]]:
         """Resolve the hosts at the same time, because each can take seconds."""
-        if len(entries) == 1:  # the usual case needs no task
-            return [await resolved(entries[0][0], self._resolve)]
+        if len({host for host, _ in entries}) == 1:  # the usual case needs no task
+            return [await resolved(entries[0][0], self._resolve)] * len(entries)
         return await asyncio.gather(*(resolved(host, self._resolve) for host, _ in entries))
 
     def _doubt(self, name: str, tried: list[str]) -> str:
@@ -251,6 +282,10 @@ def is_ip(host: str) -> bool:
         ipaddress.ip_address(host)
         return True
     return False
+
+
+def is_loopback(host: str) -> bool:
+    return is_ip(host) and ipaddress.ip_address(host).is_loopback
 
 
 def checked_address(name: str, entry: object) -> Address:

@@ -116,7 +116,9 @@ class Slot:
         contacts = (*options.contact_nodes, SLOTS + self._pattern) if self._earlier or options.contact_nodes else ()
         data_dir = self._data_dir(self._number)
         require_distinct(data_dir)
-        return name, replace(options, contact_nodes=contacts, data_dir=data_dir, listen_port=self.port_of(name))
+        advertised = options.advertise_port and options.advertise_port + self._number
+        options = replace(options, listen_port=self.port_of(name), advertise_port=advertised)
+        return name, replace(options, contact_nodes=contacts, data_dir=data_dir)
 
     def _try_to_take(self, waited_s: float) -> bool:
         with self._directory_lock():

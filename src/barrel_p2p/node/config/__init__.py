@@ -57,9 +57,6 @@ class CommandOptions:
     only with ``--log-level``."""
     json_logs: bool = False
     """Write each log line as one JSON object."""
-    observable: bool = False
-    """Let other nodes look at the node that ``barrel start`` runs, as ``barrel dashboard`` and ``barrel top`` do. They
-    see names, numbers and some keys of entities, and can change nothing."""
 
 
 #: All options that can be written as text.
@@ -67,7 +64,7 @@ SETTINGS: Final = settings_of(CommandOptions) + settings_of(Options)
 _TABLE = {setting.name: setting for setting in SETTINGS}
 #: Each replaces the other of an earlier place.
 _ALTERNATIVES: Final = tuple(frozenset({name, f"{name}_file"}) for name in SECRETS_WITH_FILES)
-_ONLY_FOR_ONE: Final = ("data_dir", "listen_port", "ready_file")
+_ONLY_FOR_ONE: Final = ("data_dir", "listen_port", "advertise_port", "ready_file")
 
 
 @private_frames
@@ -93,7 +90,7 @@ def load(file: str | Path | None = None, environ: Mapping[str, str] | None = Non
 
 
 def without_those_of_the_node(options: NodeOptions) -> NodeOptions:
-    """Leave out the directory, the port and the ready file that ``BARREL_CONFIG`` gives to the node of this machine.
+    """Leave out the directory, the ports and the ready file that ``BARREL_CONFIG`` gives to the node of this machine.
 
     ``client(**load())`` beside that node gets them too, and only one node can have them.
     """

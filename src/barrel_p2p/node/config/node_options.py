@@ -28,9 +28,15 @@ class NodeOptions(TypedDict, total=False):
     the name of that node."""
     listen_host: str | None
     """IP address to bind. None: the IP address in the node's name, or 127.0.0.1 for ``localhost``. For another DNS
-    name it is 0.0.0.0, or :: if that name has only IPv6 addresses."""
+    name it is 0.0.0.0, or :: unless that name has an IPv4 address at the start."""
     listen_port: int
     """Port to bind: a UDP port over QUIC, else a TCP port. 0 takes a free port, as in OTP."""
+    advertise_port: int | None
+    """UDP port at which others reach this node, if a container or a router publishes ``listen_port`` under another
+    number. The node's name then has the outside host. None: the port on which it listens."""
+    observable: bool
+    """Let other nodes look at this node, as ``barrel dashboard`` and ``barrel top`` do. They see names, numbers and
+    some keys of entities, and can change nothing."""
     epmd_port: int | None
     """TCP port of epmd on all machines. None: ``ERL_EPMD_PORT``, or 4369 as in OTP."""
     start_epmd: bool

@@ -138,6 +138,9 @@ class HyParView(Links):
     def leaves(self) -> list[str]:
         return list(self._leaves)
 
+    def redials(self, peer: str) -> bool:
+        return peer in self._lost
+
     def is_silent(self, peer: str) -> bool:
         return peer in self._channels and self._channels[peer].is_silent
 

@@ -183,6 +183,9 @@ class LostNeighbours:
         if len(alike) > MAX_LOST:
             self.discard(alike[0])
 
+    def __contains__(self, peer: str) -> bool:
+        return peer in self._peers
+
     def failed(self, peer: str, now: float) -> None:
         if peer in self._peers:
             self._peers[peer] = self._retry(Backoff(0, MAX_BACKOFF).after(self._peers[peer][0]), now)

@@ -26,7 +26,6 @@ from barrel_p2p.term.node_name import host_of
 from barrel_p2p.testing.world.links import Link, Links
 from barrel_p2p.testing.world.loop import VirtualLoop
 
-PORT: Final = 4433
 WINDOW: Final = 4 << 20  # bytes that QUIC takes from the send queue before the peer has read any: ``send_window``
 LONG: Final = 128 << 10  # bytes of a message that others may pass, as in ``rust/src/frame/lanes.rs``
 UNREACHABLE_MS: Final = 700  # of silence after a report of a closed port, until a node is dead: ``far_unreachable_ms``
@@ -93,11 +92,11 @@ class SimulatedConnection(Connection):
 
     @property
     def peer_address(self) -> tuple[str, int]:
-        return host_of(self._link.target.name), PORT
+        return host_of(self._link.target.name), self._link.target.number
 
     @property
     def local_address(self) -> tuple[str, int]:
-        return host_of(self._link.source.name), PORT
+        return host_of(self._link.source.name), self._link.source.number
 
     def stats(self) -> dict[str, int]:
         return {"bytes_sent": self._sent, "bytes_received": self._received, "rtt_us": int(self._round_trip_ms * 1000)}

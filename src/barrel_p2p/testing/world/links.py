@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Sequence
 from random import Random
 from typing import Any, Final
 
@@ -15,6 +15,7 @@ from barrel_p2p.testing.scenario import Network
 # Linux limits the reports of closed ports that it sends to one address: ``icmp_ratelimit`` in icmp(7).
 REPORT_INTERVAL_MS: Final = 1000
 REPORT_BURST: Final = 6
+FIRST_PORT: Final = 20_000  # of those that hosts get by default
 NOTICE_LIFE_MS: Final = 2000  # the least for which a notice counts, as in ``rust/src/platform/linux/notices.rs``
 
 
@@ -22,6 +23,7 @@ class Machine:
     """What the hosts with one address share: the kernel's budget for reports of closed ports, and their notices."""
 
     def __init__(self, clock: Clock) -> None:
+        self.ports: list[Port] = []
         self._clock = clock
         self._full_at_ms: dict[Machine, int] = {}  # when the budget for each receiver is whole again
         self._notices: dict[Hashable, int] = {}  # when each was posted, by the run that it is about
@@ -49,6 +51,9 @@ class Port:
 
     Attributes:
         machine: It is the same for hosts whose nodes have the same address in their names.
+        free_number: The UDP port of its node, unless that has a ``listen_port``. No other host has it.
+        number: The UDP port of its latest node.
+        contacts: The ``contact_nodes`` of that node.
         powered: The operating system runs. It refuses packets if no node listens.
         plugged_in: The host can send and receive.
         frozen: The node's process is stopped, so it answers nothing.
@@ -57,9 +62,11 @@ class Port:
         watchers: Each connection of the host has a function here, which is called after a fault.
     """
 
-    def __init__(self, name: str, machine: Machine) -> None:
+    def __init__(self, name: str, machine: Machine, free_number: int) -> None:
         self.name = name
         self.machine = machine
+        self.free_number = self.number = free_number
+        self.contacts: Sequence[str] = ()
         self.powered = True
         self.plugged_in = True
         self.frozen = False
@@ -120,8 +127,21 @@ class Links:
 
     def add_port(self, name: str) -> Port:
         machine = self._machines.setdefault(host_of(name), Machine(self.clock))
-        self.ports[name] = Port(name, machine)
-        return self.ports[name]
+        port = self.ports[name] = Port(name, machine, FIRST_PORT + len(self.ports) % FIRST_PORT)
+        machine.ports.append(port)
+        return port
+
+    def share_contacts(self, one: Port, other: Port) -> bool:
+        """Whether the contacts of two hosts, and those of their contacts, lead them into one cluster."""
+        return not self._led_to(one).isdisjoint(self._led_to(other))
+
+    def _led_to(self, port: Port) -> set[str]:
+        found, unseen = {port.name}, [port]
+        while unseen:
+            contacts = set(unseen.pop().contacts) - found
+            found |= contacts
+            unseen += [self.ports[name] for name in contacts if name in self.ports]
+        return found
 
     def between(self, source: Port, target: Port) -> Link:
         if (source, target) not in self._links:

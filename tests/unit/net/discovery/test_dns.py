@@ -110,7 +110,7 @@ async def test_a_name_server_that_is_silent_is_given_up(monkeypatch: pytest.Monk
         discovery = new_discovery(services=srv, listen_port=7, resolve=resolve)
         answers = [answer async for answer in discovery.ask("x@a.shop.test")]
         assert "can't be looked up" in answers[1].text
-        assert answers[2].addresses == (("192.0.2.1", 7),)
+        assert answers[2].addresses == (("192.0.2.1", 7), ("192.0.2.1", 4433))
 
 
 async def test_slow_lookups_are_shared_and_bounded_and_take_no_thread_of_the_event_loop(
