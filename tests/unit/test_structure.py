@@ -52,12 +52,16 @@ MIGRATIONS = {"entity_reminders": "entities", "postgres_place": "storage", "form
 PURE_TYPES = {"servers"}  # may import in a circle where only a type checker looks. So may the kernel of ``process``.
 #: ``Entity.node`` gives users the whole node, so its annotation has to look up.
 UPWARD_TYPES = {PACKAGE / "entities" / "entity.py"}
+#: The option ``observable`` lets a node start a tool, which it imports only then.
+STARTED_TOOL = (PACKAGE / "node" / "node.py", "barrel_p2p.observe.observer")
 
 
 def imports(path: Path, *, types: bool) -> Iterator[str]:
     """The modules that a file imports, with those for type checkers only if ``types`` is set."""
     for node, is_for_types in import_statements(path):
         if is_for_types and (not types or path in UPWARD_TYPES):
+            continue
+        if (path, getattr(node, "module", None)) == STARTED_TOOL:
             continue
         if isinstance(node, ast.ImportFrom) and node.module and node.module.partition(".")[0] == "barrel_p2p":
             for name in node.names:

@@ -26,7 +26,10 @@ class Break:
     programs: dict[str, tuple[str, str]] = field(default_factory=dict)
 
 
-BREAKS: tuple[Break, ...] = ()
+BREAKS = (
+    # Changes without an error
+    Break("`observable = true` in a file"),
+)
 
 #: The differences of the API that a row allows.
 ALLOWED = frozenset(difference for each in BREAKS for difference in each.api)
