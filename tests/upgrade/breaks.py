@@ -29,6 +29,34 @@ class Break:
 BREAKS = (
     # Changes without an error
     Break("`observable = true` in a file"),
+    Break("a write to a map from a node whose class"),
+    Break("`prune_on_peer_down`, and a node"),
+    Break("a field that is a list, a set or a tuple"),
+    Break("a pydantic model whose inner model"),
+    # Values and maps
+    Break(
+        "an object that isn't frozen",
+        tests=(
+            "guarantees/test_watches.py::test_a_reader_may_change_its_items",
+            "guarantees/test_watches.py::test_a_streamed_method_passes_a_watch_on",
+            "simulation/maps/test_class_versions.py::test_a_replica_erases_no_field_that_its_class_lacks",
+            "simulation/process/test_whole_values.py::test_a_value_that_a_map_holds_reaches_a_new_node_whatever_its_class_does_by_then",
+        ),
+    ),
+    Break("a change of a list, dict, set or array"),
+    Break("`barrel maps put` over an object"),
+    Break("a public attribute that is no field"),
+    Break("a pydantic model with a union of enums"),
+    Break(
+        "a reminder whose payload's class",
+        tests=("simulation/maps/test_class_versions.py::test_a_payload_is_rebuilt_as_its_annotation_says[both]",),
+    ),
+    # Backups
+    Break("a script that runs `barrel backup`"),
+    Break("a backup onto an earlier one"),
+    Break("`barrel backup NODE -`"),
+    Break("a backup whose path is a symbolic link"),
+    Break("`entities init` in a cluster"),
 )
 
 #: The differences of the API that a row allows.

@@ -175,6 +175,7 @@ def test_advertise_port_needs_a_chosen_udp_port(options):
         Node("box@127.0.0.1", advertise_port=4433, cookie=COOKIE, **options)
 
 
+@pytest.mark.smoke("discovery")
 async def test_the_address_of_connect_is_tried_beside_the_stated_one_after_a_restart(cluster):
     seed = await cluster.node("seed")
     async with AsyncExitStack() as stack:
