@@ -7,8 +7,10 @@ millisecond therefore has a list, which is faster than one heap of all events.
 from __future__ import annotations
 
 from collections.abc import Callable
-from heapq import heappop, heappush
-from typing import Any
+from heapq import heapify, heappop, heappush
+from typing import Any, Final
+
+MIN_CANCELLED: Final = 100  # events before they are removed, as in asyncio
 
 
 class Clock:
@@ -27,6 +29,7 @@ class Clock:
         self.passed = 0
         self._due: dict[int, list[tuple[Callable[..., None], tuple[Any, ...]]]] = {}
         self._times: list[int] = []  # heap of the keys of ``_due``
+        self._cancellations_left = MIN_CANCELLED  # until the next removal
 
     @property
     def seconds(self) -> float:
@@ -46,6 +49,17 @@ class Clock:
     def after(self, ms: float, run: Callable[..., None], *args: Any) -> None:
         """Call ``run(*args)`` in ``ms`` milliseconds."""
         self.at(self.ms + int(ms), run, *args)
+
+    def note_cancelled(self, is_cancelled: Callable[[tuple[Any, ...]], bool]) -> None:
+        """An event was cancelled. Once there may be as many as others, remove those whose arguments say so."""
+        self._cancellations_left -= 1
+        if self._cancellations_left:
+            return
+        kept = {ms: [(run, args) for run, args in due if not is_cancelled(args)] for ms, due in self._due.items()}
+        self._due = {ms: due for ms, due in kept.items() if due}
+        self._times = list(self._due)
+        heapify(self._times)
+        self._cancellations_left = max(MIN_CANCELLED, sum(map(len, self._due.values())))
 
     def run(self, until_ms: int) -> None:
         """Run all events up to and including ``until_ms``."""

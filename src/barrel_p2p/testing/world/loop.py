@@ -167,7 +167,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         return timer
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """A cancelled timer stays in the clock until it is due."""
+        self._clock.note_cancelled(_is_cancelled_timer)
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
@@ -202,3 +202,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
 
 # The methods for sockets and subprocesses raise NotImplementedError. Only type checkers take them for abstract.
 new_loop: Final[Callable[..., VirtualLoop]] = VirtualLoop
+
+
+def _is_cancelled_timer(args: tuple[Any, ...]) -> bool:
+    return len(args) == 1 and type(args[0]) is asyncio.TimerHandle and args[0].cancelled()
