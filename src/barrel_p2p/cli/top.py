@@ -88,7 +88,7 @@ async def run(arguments: argparse.Namespace) -> None:
 async def _look(source: Source, max_nodes: int) -> Cluster:
     cluster = await crawl(source, max_nodes)
     directory = await consult(source)
-    cluster.services, cluster.members = directory["services"], directory["members"]
+    cluster.add_directory(directory)
     return cluster
 
 

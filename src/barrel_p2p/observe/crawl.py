@@ -25,6 +25,7 @@ from barrel_p2p.observe.observer import (
     MAX_HOSTS,
     MAX_KEYS,
     MAX_KINDS,
+    MAX_METADATA,
     MAX_PATH,
     MAX_PEERS,
     MODULE,
@@ -83,6 +84,7 @@ class Cluster(Struct):
         seen: Snapshots by node name, in the order in which the nodes were found.
         unseen: Nodes without a snapshot, and the reason.
         services: The services of the target's directory, if somebody has asked for it.
+        metadata: That of the instances in that directory, with their services and nodes.
         members: The number of living nodes in that directory.
     """
 
@@ -90,7 +92,13 @@ class Cluster(Struct):
     seen: dict[Atom, Snapshot] = field(default_factory=dict)
     unseen: dict[Atom, str] = field(default_factory=dict)
     services: list[tuple[str, int, list[Atom]]] = field(default_factory=list)
+    metadata: list[tuple[str, Atom, str]] = field(default_factory=list)
     members: int = 0
+
+    def add_directory(self, directory: Snapshot) -> None:
+        self.services = directory["services"]
+        self.metadata = directory.get("metadata", [])
+        self.members = directory["members"]
 
     def describe_unseen(self) -> list[str]:
         """How many nodes have no snapshot, such as ``["1 not observable", "2 clients"]``."""
@@ -129,14 +137,23 @@ class _ListOf(Struct, frozen=True):
     most: int = MAX_PEERS
 
 
+class _Optional(Struct, frozen=True):
+    """The value of a key that the previous release doesn't send."""
+
+    shape: Any
+
+
 def _fits(value: Any, shape: Any) -> bool:
     """Whether a value has a shape, and no more than an honest node sends. More could block the event loop.
 
-    A shape is a type, a function that checks the value, a ``_ListOf``, or a dict or a tuple of shapes.
+    A shape is a type, a function that checks the value, a ``_ListOf``, an ``_Optional``, or a dict or a tuple of
+    shapes.
     """
     match shape:
         case dict():
-            return isinstance(value, dict) and all(key in value and _fits(value[key], shape[key]) for key in shape)
+            return isinstance(value, dict) and all(_fits(value.get(key, _MISSING), shape[key]) for key in shape)
+        case _Optional(inner):
+            return value is _MISSING or _fits(value, inner)
         case tuple():
             return isinstance(value, tuple) and len(value) == len(shape) and all(map(_fits, value, shape))
         case _ListOf(item, most):
@@ -160,6 +177,7 @@ def _is_schedule(value: Any) -> bool:
     return _fits(value, _SCHEDULE) and ("at" not in value or _fits(value, {"at": _TEXT, "wait": _NUMBER}))
 
 
+_MISSING: Final = object()
 _NUMBER: Final = int | float
 _TEXT: Final = str | bytes
 _NAMES: Final = _ListOf(_is_name)
@@ -180,7 +198,7 @@ _WORK: Final = {
 }  # fmt: skip
 _INSTANCE: Final = {
     "name": _TEXT, "calls": int, "errors": int, "rejected": int, "seconds": _NUMBER,
-    "buckets": _ListOf(int, MAX_BUCKETS), "mailbox": int, "busy_seconds": _NUMBER,
+    "buckets": _ListOf(int, MAX_BUCKETS), "mailbox": int, "busy_seconds": _NUMBER, "meta": _Optional(_TEXT),
 }  # fmt: skip
 _SNAPSHOT: Final = {
     "node": Atom, "version": _TEXT, "carrier": Atom, "seconds": _NUMBER, "up": _NUMBER, "processes": int,
@@ -194,6 +212,7 @@ _DIRECTORY: Final = {
     "members": int,
     "service_count": int,
     "services": _ListOf((str, int, _NAMES)),
+    "metadata": _Optional(_ListOf((_TEXT, _is_name, _TEXT), MAX_METADATA)),
     "events": _ListOf((_NUMBER, Atom, _is_name, str, str)),
 }
 

@@ -32,6 +32,7 @@ from barrel_p2p.term.types import Atom
 
 MAX_PROBLEMS: Final = 40  # in a snapshot, which must fit into the smallest ``max_message``
 MAX_METERS: Final = 50  # services in a snapshot: those with the most calls
+MAX_META: Final = 80  # characters of an instance's metadata
 MAX_KEY: Final = 80  # characters
 MAX_DETAIL: Final = 200
 #: What ``repr`` escapes although it belongs to words and emoji: joiners, marks of direction, and the tags of flags.
@@ -215,7 +216,7 @@ def services_of(node: Node) -> list[dict[Atom, Any]]:
     for label, name in registry.meters.names.items():
         service = registry.local.get(name_key(name))
         process = None if service is None else node._runtime.find(service.pid)
-        if process is None or process.meter is None or process.meter.label != label:
+        if service is None or process is None or process.meter is None or process.meter.label != label:
             continue
         meter = process.meter
         calls = sum(meter.outcomes.values())
@@ -229,6 +230,12 @@ def services_of(node: Node) -> list[dict[Atom, Any]]:
                 Atom("busy_seconds"): meter.busy_seconds(),
                 Atom("buckets"): list(meter.durations.counts),
                 Atom("mailbox"): process.queued,
+                Atom("meta"): meta_text(service.meta),
             }
         )
     return nlargest(MAX_METERS, instances, key=itemgetter(Atom("calls")))
+
+
+def meta_text(meta: Mapping[Any, Any]) -> str:
+    """Atoms keep their form, because ``where`` tells them from texts."""
+    return shown(meta, MAX_META) if meta else ""

@@ -25,7 +25,7 @@ from barrel_p2p.node.node import Node
 from barrel_p2p.node.program import PROGRAM
 from barrel_p2p.node.recent import RecentEvents
 from barrel_p2p.node.statistics import PeerStatistics
-from barrel_p2p.observe.findings import problems_of, services_of, work_of
+from barrel_p2p.observe.findings import meta_text, problems_of, services_of, work_of
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.current import current
 from barrel_p2p.process.process import Process
@@ -50,6 +50,7 @@ MAX_PROCESSES: Final = 50  # in a snapshot: first the user's, those with the lon
 MAX_PEERS: Final = 1_000  # in a snapshot, as well as replicated states
 MAX_SERVICES: Final = 200  # in a directory: those whose names come first
 MAX_INSTANCES: Final = 5  # of a service
+MAX_METADATA: Final = 100  # instances in a directory. An observable node also tells the metadata of its own.
 MAX_KINDS: Final = 50  # of entities, whose keys and hosts are in a snapshot
 MAX_KEYS: Final = 10  # of a kind: those that have run longest
 MAX_HOSTS: Final = 50  # of a kind: first those that are not up
@@ -64,8 +65,9 @@ def export_observer(node: Node) -> None:
 
         export_observer(node)
 
-    Every node that can connect sees names of nodes, processes, services and schedules, keys of running entities, texts
-    of errors, and counts. It sees no states, and can change nothing. The option ``observable`` calls this function.
+    Every node that can connect sees names of nodes, processes, services and schedules, the metadata of services, keys
+    of running entities, texts of errors, and counts. It sees no states, and can change nothing.
+    The option ``observable`` calls this function.
     """
     if node.exports.find(MODULE, SNAPSHOT) is None:
         observer = Observer(node)
@@ -113,11 +115,14 @@ class Observer:
     def _directory(self) -> dict[Atom, Any]:
         registry = self._node.registry
         names = [name for name in registry.list() if not is_internal(name)]
+        listed = [(name, registry.lookup(name)) for name in names[:MAX_SERVICES]]
+        labelled = (one for _, instances in listed for one in instances[:MAX_INSTANCES] if one.meta)
         now = time.time()
         return _atoms(
             members=len(self._node._service(Membership).table.nodes()),
             service_count=len(names),
-            services=[_service(name, registry.lookup(name)) for name in names[:MAX_SERVICES]],
+            services=[_service(name, instances) for name, instances in listed],
+            metadata=[_metadata(one) for one in islice(labelled, MAX_METADATA)],
             events=[(now - at, *event) for at, *event in self._node._service(RecentEvents)],
         )
 
@@ -193,6 +198,10 @@ def _schedule(schedule: ScheduleInfo) -> dict[Atom, Any]:
 
 def _service(name: Any, instances: list[Service]) -> tuple[str, int, list[Atom]]:
     return name_text(name, MAX_TEXT), len(instances), [one.node for one in instances[:MAX_INSTANCES]]
+
+
+def _metadata(instance: Service) -> tuple[str, Atom, str]:
+    return name_text(instance.name, MAX_TEXT), instance.node, meta_text(instance.meta)
 
 
 def _peer(channel: Channel) -> dict[Atom, Any]:

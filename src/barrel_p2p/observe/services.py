@@ -10,7 +10,7 @@ from barrel_p2p.observe.crawl import Cluster
 from barrel_p2p.observe.health import Span, increase, load_of, load_texts
 from barrel_p2p.observe.tables import Row, safe_text, seconds_between
 
-SERVICES: Final = ("SERVICE", "INSTANCE", "CALLS/S", "ERRORS/S", "MEAN MS", "P99 MS", "BUSY", "MAILBOX")
+SERVICES: Final = ("SERVICE", "INSTANCE", "CALLS/S", "ERRORS/S", "MEAN MS", "P99 MS", "BUSY", "MAILBOX", "METADATA")
 
 
 class _Instance(Struct, frozen=True):
@@ -20,6 +20,7 @@ class _Instance(Struct, frozen=True):
     span: Span | None = None
     calls: int = 0  # since the start of its node
     busy: float = 0.0  # the share of the span that it has spent in handlers
+    meta: str = ""
 
 
 def rows(now: Cluster, before: Cluster) -> list[Row]:
@@ -36,18 +37,21 @@ def rows(now: Cluster, before: Cluster) -> list[Row]:
         count = max(counts.get(name, 0), len(instances))
         total = _figures(list(instances.values()))
         if count == len(instances) == 1:
-            table.append((name, *instances, *total))
+            [(node, only)] = instances.items()
+            table.append((name, node, *total, only.meta))
         else:
-            table.append((name, f"{count:,} instances", *total))
-            table += [("", node, *_figures([instances[node]])) for node in sorted(instances)]
+            table.append((name, f"{count:,} instances", *total, ""))
+            table += [("", node, *_figures([instances[node]]), instances[node].meta) for node in sorted(instances)]
     return table
 
 
 def _instances(now: Cluster, before: Cluster) -> dict[str, dict[str, _Instance]]:
     """By service and by node."""
     services: dict[str, dict[str, _Instance]] = {}
+    metas = {(safe_text(name), str(node)): safe_text(meta) for name, node, meta in now.metadata}
     for name, _, nodes in now.services:
-        services[safe_text(name)] = {str(node): _Instance() for node in nodes}
+        title = safe_text(name)
+        services[title] = {str(node): _Instance(meta=metas.get((title, node), "")) for node in nodes}
     for node, snapshot in now.seen.items():
         earlier = before.seen.get(node, {})
         past = {work["name"]: work for work in earlier.get("services", ())}
@@ -58,8 +62,10 @@ def _instances(now: Cluster, before: Cluster) -> dict[str, dict[str, _Instance]]
             if work["name"] in past and 0.001 < seconds <= snapshot["up"]:
                 span = (seconds, increase(work, past[work["name"]]))
                 busy = max(0.0, work["busy_seconds"] - past[work["name"]]["busy_seconds"]) / seconds
-            instances = services.setdefault(safe_text(work["name"]), {})
-            instances[str(node)] = _Instance(work["mailbox"], span, work["calls"], busy)
+            title = safe_text(work["name"])
+            meta = safe_text(work.get("meta", "")) or metas.get((title, node), "")
+            instances = services.setdefault(title, {})
+            instances[str(node)] = _Instance(work["mailbox"], span, work["calls"], busy, meta)
     return services
 
 

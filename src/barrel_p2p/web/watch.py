@@ -91,7 +91,7 @@ class Watch:
         before = self._last if began - self._at < OLD_S else None
         now = await crawl(self._source, MAX_NODES)
         directory = await consult(self._source)
-        now.services, now.members = directory["services"], directory["members"]
+        now.add_directory(directory)
         ended = time()
         links = links_of(now)
         places = await _places(now, links, self._last)
