@@ -137,9 +137,8 @@ async def test_a_killed_canary_fails_no_request(world) -> None:
     interface = await run(block("how-to/serve-a-model.md", "class Embedder"))
 
     class Worker(interface["Embedder"]):
-        async def init(self, node, version):
+        async def init(self, version):
             self.version = version
-            node.registry.register(f"embeddings:v{version}")
 
         @barrel_p2p.method
         async def embed(self, text):
@@ -147,7 +146,7 @@ async def test_a_killed_canary_fails_no_request(world) -> None:
 
     front, stable, canary = await world.cluster(3)
     for version, host in enumerate((stable, canary), 1):
-        await host.run(Worker.start, host.node, version, name=interface["EMBEDDINGS"])
+        await host.run(Worker.start, version, name=barrel_p2p.via("pool", "embeddings", meta={"version": version}))
     given = {"Embedder": interface["Embedder"], "random": random, "suppress": suppress, "CANARY_SHARE": 1}
     embed = (await run(block("how-to/serve-a-model.md", "CANARY_SHARE"), node=front.node, **given))["embed"]
     assert await front.run(embed, "tea") == [2.0]

@@ -62,6 +62,16 @@ async def fleet(world, size, name=POOL, **options):
     return caller, workers, log
 
 
+async def labelled_fleet(world, *metas, server=Worker):
+    """As ``fleet``, with a worker for each metadata."""
+    caller, *workers = await world.cluster(len(metas) + 1)
+    log = []
+    for host, meta in zip(workers, metas, strict=True):
+        await host.run(server.start, host.node, log, name=via("pool", "work", meta=meta))
+    await world.until(lambda: len(caller.node.registry.lookup("work")) == len(metas))
+    return caller, workers, log
+
+
 def pid_on(host):
     return host.node.registry.lookup_local("work").pid
 

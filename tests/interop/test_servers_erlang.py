@@ -116,6 +116,18 @@ async def test_a_gen_server_over_there_is_an_instance_of_a_pool_and_answers_prob
 
 
 @pytest.mark.slow
+async def test_a_gen_server_over_there_is_chosen_by_its_metadata(node: Node, erlang: Erlang) -> None:
+    await load(erlang, "counter")
+    await erlang.ask("counter:start(10).")
+    meta = await node.rpc(erlang.name, "maps", "from_list", [[(Atom("zone"), Atom("a")), (b"version", b"2")]])
+    node.registry.register("work", await node.rpc(erlang.name, "erlang", "whereis", [Atom("counter")]), meta)
+    address = via("pool", "work", where={"version": "2"}, prefer={Atom("zone"): Atom("a")})
+    assert await call(address, (Atom("later"), 300)) == ("late", 10)
+    with pytest.raises(NoProc, match=r"Atom\('zone'\): Atom\('a'\)"):
+        await call(via("pool", "work", where={"zone": "a"}), Atom("inc"))
+
+
+@pytest.mark.slow
 async def test_an_exception_in_a_pooled_server_fails_one_call_from_over_there(node: Node, erlang: Erlang) -> None:
     pid = await Worker.start(node, [], name=POOL)
     with pytest.raises(RemoteError, match="ValueError"):

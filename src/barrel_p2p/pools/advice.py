@@ -1,21 +1,27 @@
-"""The error for a pool that has no instance, whose name may be misspelt."""
+"""The errors of a call that finds no instance. Its name or its ``where`` may be misspelt."""
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from difflib import get_close_matches
 from functools import lru_cache
+from itertools import islice
 from typing import Any, Final
 
 from barrel_p2p.errors import NoProc
-from barrel_p2p.process.names import via
+from barrel_p2p.pools.instance import Instance
+from barrel_p2p.process.names import ServerName, via
 from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.registry.service import RegistryService
 from barrel_p2p.registry.state import is_internal
 from barrel_p2p.servers.pooled import POOL
-from barrel_p2p.support.shown import name_text
+from barrel_p2p.support.shown import name_text, shown
+from barrel_p2p.term.keys import term_key
 
 MAX_COMPARED: Final = 100  # entries of the registry. During an outage, each call of the pool pays for listing them.
 MAX_NAME: Final = 80  # characters that are compared
+MAX_LISTED: Final = 10  # different values of metadata
+MAX_INSTANCES: Final = 1000  # whose metadata is read for that list
 
 
 def no_instance(name: Any, registry: RegistryService, call: Any) -> NoProc:
@@ -25,6 +31,21 @@ def no_instance(name: Any, registry: RegistryService, call: Any) -> NoProc:
         others = [each for each in entries.names() if not is_internal(each)]
         text += _suggestion(name, tuple(name_text(each, MAX_NAME) for each in others))
     return NoProc(NOPROC, text, call=call)
+
+
+def no_match(to: ServerName, instances: Collection[Instance], call: Any) -> NoProc:
+    """List the values that exist for the keys of ``where``. An instance without those keys shows all its metadata."""
+    asked = {key for key, _ in to._where}
+    examples: dict[object, Instance] = {}
+    for instance in islice(instances, MAX_INSTANCES):
+        values = frozenset(item for item in instance.items if item[0] in asked)
+        examples.setdefault(values or instance.items, instance)
+    texts = []
+    for instance in islice(examples.values(), MAX_LISTED):
+        relevant = {key: value for key, value in instance.meta.items() if term_key(key) in asked}
+        texts.append(shown(relevant or instance.meta, MAX_NAME))
+    listed = ", ".join(sorted(texts)) + (", ..." if len(examples) > MAX_LISTED else "")
+    return NoProc(NOPROC, f"no instance matches {to!r}. The instances have {listed}", call=call)
 
 
 @lru_cache(maxsize=64)

@@ -3,6 +3,9 @@
 This is the late binding of Sparrow (Ousterhout and others, SOSP 2013): a caller queues at several instances, and the
 first that becomes free gets the call. Unlike there, the request goes to one instance at once, so that a pool with spare
 capacity needs no further round trip.
+
+A call moves only to an instance that its ``where`` allows. It takes the first that is free. If a preferred instance
+becomes free too before the call has been given up, it takes that one instead.
 """
 
 from __future__ import annotations
@@ -15,18 +18,39 @@ from typing import Final
 
 from msgspec import Struct
 
-from barrel_p2p.pools.picker import Instance, Picker
+from barrel_p2p.pools.instance import Instance
+from barrel_p2p.pools.picker import Picker
+from barrel_p2p.process.labels import NO_ITEMS, Items
+from barrel_p2p.support.tables import add_count, remove_inner
 from barrel_p2p.term.types import Reference
 
 WANTS_PER_CALL: Final = 8  # At 80 % load, one of eight instances is free five times out of six.
 
 
-class Move(Struct, frozen=True):
+class Wish(Struct, frozen=True):
+    """The items that the instance of a call must have, and those that it should have. The latter include the former."""
+
+    where: Items = NO_ITEMS
+    prefer: Items = NO_ITEMS
+
+
+ANY_INSTANCE: Final = Wish()
+
+_Queue = tuple[Instance, Items]  # The calls that wait at one instance, and have the same ``where``.
+
+
+class _Waiting(Struct, frozen=True):
+    since: float
+    wish: Wish
+
+
+class Move(Struct):
     """A call that its instance has been asked to give up."""
 
     ref: Reference
     source: Instance
     target: Instance
+    wish: Wish
 
 
 class Moves:
@@ -39,7 +63,9 @@ class Moves:
     def __init__(self, picker: Picker, rng: Random) -> None:
         self._picker = picker
         self._rng = rng
-        self._waiting: dict[Instance, OrderedDict[Reference, float]] = {}  # with the times of the calls; none is empty
+        self._waiting: dict[_Queue, OrderedDict[Reference, _Waiting]] = {}  # none is empty
+        self._sources: dict[Instance, int] = {}  # the numbers of the calls that wait there
+        self._demand: dict[Items, int] = {}  # the numbers of the waiting calls that need or prefer these items
         self._moving: dict[Reference, Move] = {}
         self.wanted: Final[dict[Instance, None]] = {}
 
@@ -47,35 +73,59 @@ class Moves:
     def is_empty(self) -> bool:
         return not (self._waiting or self._moving or self.wanted)
 
-    def add(self, ref: Reference, source: Instance, since: float) -> None:
-        self._waiting.setdefault(source, OrderedDict())[ref] = since
+    def add(self, ref: Reference, source: Instance, since: float, wish: Wish = ANY_INSTANCE) -> None:
+        queue = self._waiting.setdefault((source, wish.where), OrderedDict())
+        if ref not in queue:
+            queue[ref] = _Waiting(since, wish)
+            self._count(source, wish, 1)
 
-    def remove(self, ref: Reference, source: Instance) -> Instance | None:
+    def remove(self, ref: Reference, source: Instance, wish: Wish = ANY_INSTANCE) -> Instance | None:
         """A call waits no longer. Return the instance that it was to move to."""
-        if source in self._waiting:
-            self._waiting[source].pop(ref, None)
-            if not self._waiting[source]:
-                del self._waiting[source]
+        if ref in self._waiting.get((source, wish.where), ()):
+            remove_inner(self._waiting, (source, wish.where), ref)  # type: ignore[arg-type]
+            self._count(source, wish, -1)
         move = self._moving.pop(ref, None)
         if move is None:
             return None
         self._picker.shift(move.target, -1)
         return move.target
 
+    def _count(self, source: Instance, wish: Wish, by: int) -> None:
+        add_count(self._sources, source, by)
+        add_count(self._demand, wish.where, by)
+        if wish.prefer:
+            add_count(self._demand, wish.prefer, by)
+
+    def redirect_to(self, target: Instance) -> bool:
+        """An instance is free. Return whether a moving call prefers it to its present target, and now goes there."""
+        if not target.is_healthy or target in self._sources:
+            return False
+        for move in self._moving.values():
+            prefer = move.wish.prefer
+            if prefer and target is not move.source and target.may_take(prefer) and not move.target.may_take(prefer):
+                self._picker.shift(move.target, -1)
+                self._picker.shift(target, 1)
+                move.target = target
+                self.wanted.pop(target, None)
+                return True
+        return False
+
     def move_to(self, target: Instance, may_move: Callable[[Reference], bool]) -> Move | None:
         """A wanted instance is free. Choose the call that has waited longest."""
         del self.wanted[target]
         if not self._is_useful(target):
             return None
-        oldest = {source: next(iter(self._waiting[source])) for source in self._sources_for(target)}
-        sources = [source for source, ref in oldest.items() if may_move(ref)]
-        if not sources:
+        oldest = {queue: next(iter(self._waiting[queue])) for queue in self._queues_for(target)}
+        queues = [queue for queue, ref in oldest.items() if may_move(ref)]
+        if not queues:
             return None
-        source = min(sources, key=lambda each: self._waiting[each][oldest[each]])
-        ref = oldest[source]
-        self.remove(ref, source)
+        queue = min(queues, key=lambda each: self._waiting[each][oldest[each]].since)
+        source, _ = queue
+        ref = oldest[queue]
+        wish = self._waiting[queue][ref].wish
+        self.remove(ref, source, wish)
         self._picker.shift(target, 1)  # New calls must not take the target while the source gives the call up.
-        move = self._moving[ref] = Move(ref, source, target)
+        move = self._moving[ref] = Move(ref, source, target, wish)
         return move
 
     def update_wants(self, can_tell: Callable[[Instance], bool]) -> tuple[list[Instance], list[Instance]]:
@@ -83,19 +133,26 @@ class Moves:
         dropped = [each for each in self.wanted if not (self._is_useful(each) and can_tell(each))]
         for instance in dropped:
             del self.wanted[instance]
-        missing = WANTS_PER_CALL * sum(map(len, self._waiting.values())) - len(self.wanted)
+        added = []
+        for items, calls in self._demand.items():  # Otherwise the many instances of one version would crowd out a few.
+            if self._picker.has_any(items):
+                added += self._want_more(items, calls, can_tell)
+        return added, dropped
+
+    def _want_more(self, items: Items, calls: int, can_tell: Callable[[Instance], bool]) -> list[Instance]:
+        missing = WANTS_PER_CALL * calls - sum(each.may_take(items) for each in self.wanted)
         if missing <= 0:
-            return [], dropped
-        others = (each for each in self._picker.instances.values() if each not in self.wanted)
+            return []
+        others = (each for each in self._picker.having(items) if each not in self.wanted)
         candidates = [each for each in others if self._is_useful(each) and can_tell(each)]
         added = nsmallest(missing, candidates, key=lambda each: each.rank + self._rng.random())
         self.wanted.update(dict.fromkeys(added))
-        return added, dropped
+        return added
 
     def _is_useful(self, target: Instance) -> bool:
-        return target.is_healthy and target not in self._waiting and any(self._sources_for(target))
+        return target.is_healthy and target not in self._sources and any(self._queues_for(target))
 
-    def _sources_for(self, target: Instance) -> Iterator[Instance]:
+    def _queues_for(self, target: Instance) -> Iterator[_Queue]:
         """One call at a time moves between two instances. So a blocked source holds up no call of another source."""
         asked = [move.source for move in self._moving.values() if move.target is target]
-        return (source for source in self._waiting if source not in asked)
+        return ((source, where) for source, where in self._waiting if source not in asked and target.may_take(where))

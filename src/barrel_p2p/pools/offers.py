@@ -2,6 +2,8 @@
 
 The start of a server doesn't wait for the node. It would block its supervisor for as long as the node is cut off.
 Within ``hold_readiness`` the program still prepares the server, perhaps by calling it. So only its own node finds it.
+
+The names that such a server registers meanwhile are offered together with it. An offered server stays so.
 """
 
 from __future__ import annotations
@@ -13,17 +15,21 @@ from contextvars import Context
 from enum import Enum, auto
 from typing import Any
 
-from msgspec import Struct
+from msgspec import Struct, field
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.errors import BarrelError
+from barrel_p2p.errors import BarrelError, NameTaken
 from barrel_p2p.maps.service import MapsService
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.process.current import caller_in
 from barrel_p2p.process.isolation import Isolation
+from barrel_p2p.process.labels import NO_ITEMS, Items, Meta, items_of
+from barrel_p2p.process.process import RUNNING
 from barrel_p2p.process.reasons import reason_of
 from barrel_p2p.process.signals import Monitor
-from barrel_p2p.registry.service import RegistryService, copied, name_key
+from barrel_p2p.registry.reservations import Reservations
+from barrel_p2p.registry.service import RegistryService, name_key
+from barrel_p2p.registry.state import Service
 from barrel_p2p.support.shown import shown
 from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.support.waiting import wait_until
@@ -41,14 +47,15 @@ class _Stage(Enum):
 class _Reservation(Struct):
     """A server that is not offered yet."""
 
-    name: Any
+    name: Any  # of its pool
     pid: Pid
     monitor: Monitor
+    services: dict[Hashable, Service] = field(default_factory=dict)  # by the keys of all its names
     stage: _Stage = _Stage.IN_INIT
     offering: asyncio.Task[None] | None = None
 
 
-class Offers:
+class Offers(Reservations):
     """The node isn't ready while it has reservations. So a rolling update waits for its servers.
 
     Attributes:
@@ -69,12 +76,15 @@ class Offers:
         self._registry = registry
         self._joining = joining
         self._maps = maps
-        self._reserved: dict[Hashable, _Reservation] = {}
+        self._reservations: dict[Pid, _Reservation] = {}
+        self._reserved: dict[Hashable, _Reservation] = {}  # by the keys of all their names
+        self._start_items: dict[Pid, Items] = {}  # of the servers that started with metadata, until they end
         self._retired: dict[Hashable, Pid] = {}
         self._changed = asyncio.Event()
         self._tasks = Tasks(context.runtime.loop)
         self.on_unready: list[Callable[[], None]] = []
         joining.on_ready.append(self._changed.set)
+        registry.reservations = self
 
     def holder(self, name: Any) -> Pid | None:
         """The process of this node that has a name, whether it is offered yet or not."""
@@ -86,15 +96,25 @@ class Offers:
         """The holder, or else a retired one that still cleans up."""
         return self.holder(name) or self._retired.get(name_key(name))
 
-    def reserve(self, name: Any, pid: Pid) -> Pid:
+    def started_with(self, name: Any, items: Items) -> Pid | None:
+        """The holder, if it has started with this metadata."""
+        holder = self.holder(name)
+        return holder if holder is not None and self._start_items.get(holder, NO_ITEMS) == items else None
+
+    def reserve(self, name: Any, pid: Pid, meta: Meta) -> Pid:
         holder = self.holder(name)
         if holder is not None:
             return holder
-        name = copied(name)
+        service = self._registry.checked(name, pid, meta)
+        name = service.name
         self._isolate(name, pid)
         self._registry.meters.track(name, "pool")
-        monitor = self._runtime.watch(pid, lambda _: self._release(name))
-        self._reserved[name_key(name)] = _Reservation(name, pid, monitor)
+        monitor = self._runtime.watch(pid, lambda _: self._release(pid))
+        self._reservations[pid] = _Reservation(name, pid, monitor)
+        self._add(service)
+        if meta:
+            self._start_items[pid] = items_of(meta)
+            self._runtime.watch(pid, lambda _: self._forget_start(pid))
         for watcher in self.on_unready:
             watcher()
         return pid
@@ -115,18 +135,26 @@ class Offers:
             self._hold(reservation)
         reservation.offering = self._tasks.start(self._offer_later(reservation), Context())
 
-    def is_waiting(self, name: Any) -> bool:
-        """Whether a server of that name has started, and waits for its node."""
-        reservation = self._reserved.get(name_key(name))
-        return reservation is not None and reservation.stage is _Stage.WAITING
+    def is_waiting(self, name: Any, where: Items) -> bool:
+        """Whether a server with that name and these items has started, and waits for its node."""
+        return self._at_stage(_Stage.WAITING, name, where) is not None
 
-    def held_instance(self, name: Any) -> Pid | None:
+    def held_instance(self, name: Any, where: Items) -> Service | None:
         """The server that takes the requests of this node only."""
-        reservation = self._reserved.get(name_key(name))
-        return reservation.pid if reservation is not None and reservation.stage is _Stage.HELD else None
+        return self._at_stage(_Stage.HELD, name, where)
+
+    def _at_stage(self, stage: _Stage, name: Any, where: Items) -> Service | None:
+        key = name_key(name)
+        reservation = self._reserved.get(key)
+        if reservation is None or reservation.stage is not stage:
+            return None
+        service = reservation.services[key]
+        return service if not where or where <= items_of(service.meta) else None
 
     def withdraw(self, name: Any) -> None:
-        self._release(name)
+        reservation = self._reserved.get(name_key(name))
+        if reservation is not None:
+            self._release(reservation.pid)
         self._registry.unregister(name)
 
     def retire(self, name: Any, pid: Pid) -> None:
@@ -138,22 +166,23 @@ class Offers:
         self._retired[key] = pid
         self._runtime.watch(pid, lambda _: self._forget(key, pid))
 
-    async def wait_for(self, name: Any, timeout: float | None) -> None:
-        await wait_until(lambda: not self.is_waiting(name), self._changed, timeout)
+    async def wait_for(self, name: Any, where: Items, timeout: float | None) -> None:
+        await wait_until(lambda: not self.is_waiting(name, where), self._changed, timeout)
 
     def is_called_from_init(self) -> bool:
         """Whether the current task runs the ``init`` of a server that has a reservation."""
         caller = caller_in(self._runtime)
         if caller is None or caller.task is not asyncio.current_task():
             return False
-        return any(each.pid == caller.pid and each.stage is _Stage.IN_INIT for each in self._reserved.values())
+        reservation = self._reservations.get(caller.pid)
+        return reservation is not None and reservation.stage is _Stage.IN_INIT
 
     def are_complete(self) -> bool:
-        return not self._reserved
+        return not self._reservations
 
     def unready_reasons(self) -> list[str]:
         reasons = []
-        for reservation in self._reserved.values():
+        for reservation in self._reservations.values():
             server = f"its server for the pool {shown(reservation.name, 80)}"
             if reservation.stage is _Stage.IN_INIT:
                 reasons.append(f"the init of {server} has not returned")
@@ -164,12 +193,60 @@ class Offers:
     def stop(self) -> None:
         self._tasks.cancel()
 
+    # --- what ``node.registry`` does for a server that isn't offered yet ----------------------------------------------
+
+    def add_name(self, name: Any, pid: Pid, meta: Meta) -> bool:
+        if not self._reservations:
+            return False
+        self._release_if_exiting(name)
+        if name_key(name) in self._reserved:
+            raise NameTaken(f"this node has a service {name!r}")
+        if pid not in self._reservations:
+            return False
+        self._registry.check_free(name)
+        service = self._registry.checked(name, pid, meta)
+        self._registry.meters.attach(service.name, pid)
+        self._add(service)
+        return True
+
+    def update(self, name: Any, meta: Meta) -> bool:
+        reservation = self._reserved.get(name_key(name))
+        if reservation is not None:
+            self._add(self._registry.checked(name, reservation.pid, meta))
+        return reservation is not None
+
+    def remove_name(self, name: Any) -> None:
+        """The name of its pool stays."""
+        key = name_key(name)
+        reservation = self._reserved.get(key)
+        if reservation is not None and key != name_key(reservation.name):
+            del self._reserved[key], reservation.services[key]
+
+    def service(self, name: Any) -> Service | None:
+        key = name_key(name)
+        reservation = self._reserved.get(key)
+        return None if reservation is None else reservation.services.get(key)  # Another thread may ask.
+
+    def _release_if_exiting(self, name: Any) -> None:
+        reservation = self._reserved.get(name_key(name))
+        process = None if reservation is None else self._runtime.find(reservation.pid)
+        if process is not None and process.status != RUNNING:
+            self._release(process.pid)
+
+    def _add(self, service: Service) -> None:
+        key = name_key(service.name)
+        reservation = self._reserved[key] = self._reservations[service.pid]
+        reservation.services[key] = service
+
+    # --- stages -------------------------------------------------------------------------------------------------------
+
     def _can_serve(self) -> bool:
         return self._joining.ready and not self._maps.catching_up()
 
     def _hold(self, reservation: _Reservation) -> None:
         reservation.stage = _Stage.HELD
-        self._registry.early_casts.release(reservation.name)
+        for service in list(reservation.services.values()):
+            self._registry.early_casts.release(service.name, [service.meta])
         self._changed.set()
 
     async def _offer_later(self, reservation: _Reservation) -> None:
@@ -191,17 +268,23 @@ class Offers:
                 self._runtime.terminate(process, reason_of(error))
 
     def _register(self, reservation: _Reservation) -> None:
-        self._release(reservation.name)
+        self._release(reservation.pid)
         if not self._registry.has_withdrawn:  # A stopping node must not attract calls again.
-            self._registry.register(reservation.name, reservation.pid, {})
+            for service in reservation.services.values():
+                self._registry.register(service.name, service.pid, service.meta)
+
+    def _forget_start(self, pid: Pid) -> None:
+        self._start_items.pop(pid, None)
 
     def _forget(self, key: Hashable, pid: Pid) -> None:
         if self._retired.get(key) == pid:
             del self._retired[key]
 
-    def _release(self, name: Any) -> None:
-        reservation = self._reserved.pop(name_key(name), None)
+    def _release(self, pid: Pid) -> None:
+        reservation = self._reservations.pop(pid, None)
         if reservation is not None:
+            for key in reservation.services:
+                del self._reserved[key]
             self._runtime.end_monitor(reservation.monitor)
             if reservation.offering is not None:
                 reservation.offering.cancel()

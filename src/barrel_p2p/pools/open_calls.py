@@ -1,7 +1,8 @@
 """The calls that this node has sent to instances, and the caller's side of the protocol in ``wire``.
 
 A call is *young* at first, which costs one entry in a dict. If it stays open for a whole tick, it becomes *slow*: its
-instance learns its deadline, and says whether it waits. ``Moves`` then looks for a free instance.
+instance learns its deadline, and says whether it waits. ``Moves`` then looks for a free instance, and ``Silence``
+watches the node.
 """
 
 from __future__ import annotations
@@ -16,8 +17,12 @@ from msgspec import Struct
 
 from barrel_p2p._native import Waiter
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.pools.moves import Moves
-from barrel_p2p.pools.picker import Instance, Picker
+from barrel_p2p.membership.service import Membership
+from barrel_p2p.pools.instance import Instance
+from barrel_p2p.pools.moves import ANY_INSTANCE, Moves, Wish
+from barrel_p2p.pools.occupancy import Occupancy
+from barrel_p2p.pools.picker import Picker
+from barrel_p2p.pools.silence import Silence
 from barrel_p2p.pools.wire import ASK, BEGUN, CANCEL, FREE, LACKS, SERVICE, WAITS, WANT, WITHDRAW, Wire
 from barrel_p2p.process.call import NamedCall
 from barrel_p2p.process.reasons import NOCONNECTION
@@ -43,12 +48,13 @@ class _Slow(Struct):
     instance: Instance
     since: float
     is_retry: bool
+    wish: Wish
 
 
 class OpenCalls:
     """A caller reports each attempt with ``begin`` and ``end``."""
 
-    def __init__(self, context: ServiceContext, wire: Wire) -> None:
+    def __init__(self, context: ServiceContext, membership: Membership, wire: Wire) -> None:
         self._context = context
         self._wire = wire
         self._timers = Timers(context)
@@ -58,14 +64,19 @@ class OpenCalls:
         self._slow: dict[Reference, _Slow] = {}
         self._moves: dict[_Key, Moves] = {}
         self._will_update = False
+        self._occupancy = Occupancy(wire)
+        self.silence: Final = Silence(context, membership)
         wire.listen(self._received, WAITS, BEGUN, FREE, LACKS)
 
     def stop(self) -> None:
         self._timers.close()
         self._moves.clear()
+        self.silence.stop()
 
     def begin(self, call: NamedCall, picker: Picker, instance: Instance, is_retry: bool) -> None:
         picker.shift(instance, 1)
+        if picker.counts_methods:
+            self._occupancy.begin(call, picker.indexed(), instance)
         self._young[call] = (picker, instance, is_retry)
         if not self._is_ticking:
             self._start_ticking()
@@ -73,9 +84,12 @@ class OpenCalls:
     def end(self, call: NamedCall, picker: Picker, instance: Instance) -> Instance | None:
         """Return the instance that the call was to move to."""
         picker.shift(instance, -1)
+        if picker.counts_methods:
+            self._occupancy.end(call, instance)
         if self._young.pop(call, None) is not None:
             return None
         assert call.monitor is not None
+        self.silence.end(instance.node)
         ref = call.monitor.ref
         return self._waits_no_longer(ref, self._slow.pop(ref))
 
@@ -89,11 +103,11 @@ class OpenCalls:
     def fail_calls_to(self, node: Atom) -> None:
         """Let them raise ``NodeDown``, although the connection is open."""
         for call in self.calls_to(node):
-            if call.monitor is not None and isinstance(call.monitor.sink, Waiter):
-                call.monitor.sink.set_result(Down(NOCONNECTION))
+            fail_attempt(call)
 
     def connection_changed(self, node: Atom) -> None:
         """A ``want`` needs a channel, and may have been lost with an earlier one."""
+        self._occupancy.connection_changed(node)
         for (picker, method), moves in list(self._moves.items()):
             instance = picker.instances.get(node)
             if instance is not None and instance in moves.wanted and instance.is_healthy:
@@ -118,7 +132,8 @@ class OpenCalls:
             picker, instance, is_retry = self._young.pop(call)
             name = name_in(call.request)
             method = name if type(name) is Atom else NO_METHOD  # A plain text may be data.
-            self._slow[ref] = _Slow(call, (picker, method), instance, now, is_retry)
+            self._slow[ref] = _Slow(call, (picker, method), instance, now, is_retry, _wish_of(call))
+            self.silence.begin(instance.node)
             questions[instance.pid].append((ref, min(NO_TIMEOUT_S, call.deadline - now)))
         self._oldest = {call.monitor for call in islice(self._young, ASKS_PER_TICK)}
         self._is_ticking = False
@@ -161,7 +176,7 @@ class OpenCalls:
         if slow.key not in self._moves:
             picker, _ = slow.key
             self._moves[slow.key] = Moves(picker, self._context.rng)
-        self._moves[slow.key].add(ref, slow.instance, slow.since)
+        self._moves[slow.key].add(ref, slow.instance, slow.since, slow.wish)
         self.update_wants()
 
     def _waits_no_longer(self, ref: Reference, slow: _Slow) -> Instance | None:
@@ -169,12 +184,16 @@ class OpenCalls:
         if moves is None:
             return None
         self.update_wants()
-        return moves.remove(ref, slow.instance)
+        return moves.remove(ref, slow.instance, slow.wish)
 
     def _move_to(self, pid: Pid, free_method: Atom) -> None:
         for (picker, method), moves in self._moves.items():
             target = picker.instances.get(pid.node)
-            if method == free_method and target is not None and target.pid == pid and target in moves.wanted:
+            if method != free_method or target is None or target.pid != pid:
+                continue
+            if moves.redirect_to(target):
+                self.update_wants()
+            elif target in moves.wanted:
                 move = moves.move_to(target, partial(self._may_move, target))
                 if move is not None:
                     self._wire.send(move.source.node, WITHDRAW, move.source.pid, move.ref)
@@ -210,3 +229,16 @@ class OpenCalls:
             self._wire.send(instance.node, WANT, instance.pid, method)
         else:
             self._context.dial(instance.node, SERVICE)
+
+
+def fail_attempt(call: NamedCall) -> None:
+    """End the open attempt of a call as if its node were lost."""
+    if call.monitor is not None and isinstance(call.monitor.sink, Waiter):
+        call.monitor.sink.set_result(Down(NOCONNECTION))
+
+
+def _wish_of(call: NamedCall) -> Wish:
+    labels = call.to._labels
+    if labels is None:
+        return ANY_INSTANCE
+    return Wish(labels.where, labels.where | labels.prefer) if labels.prefer else Wish(labels.where)

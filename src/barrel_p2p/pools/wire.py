@@ -8,6 +8,8 @@
     instance -> caller   free      Method
     caller -> instance   withdraw  Ref                    Give this call up, unless it has begun.
     instance -> caller   lacks     Ref                    No handler has seen this call. Its refusal follows.
+    caller -> instance   limits?   []                     How many calls do you run at once?
+    instance -> caller   limits    [{Method, Limit}]      for the concurrent methods
 
 An instance gives a call up as an ending server does: it removes the request, and fires the caller's monitor as missed.
 Only that signal and ``lacks`` let a caller send a request again. The other messages are hints, so a stale or lost one
@@ -33,6 +35,8 @@ CANCEL: Final = Atom("cancel")
 FREE: Final = Atom("free")
 WITHDRAW: Final = Atom("withdraw")
 LACKS: Final = Atom("lacks")
+ASK_LIMITS: Final = Atom("limits?")
+LIMITS: Final = Atom("limits")
 
 MAX_ITEMS: Final = 100  # in one message, which then fits the smallest ``max_message``
 
@@ -60,6 +64,10 @@ class Wire:
         """Whether a node is connected, and runs Python."""
         channel = self._context.find_channel(node)
         return node == self._context.name or (channel is not None and channel.is_python)
+
+    def tells_limits(self, node: Atom) -> bool:
+        channel = self._context.find_channel(node)
+        return node == self._context.name or (channel is not None and channel.understands(Feature.POOL_LIMITS))
 
     def send(self, node: Atom, what: Atom, instance: Pid, body: object) -> None:
         if node == self._context.name:

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 import inspect
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from barrel_p2p.errors import CallTimeout, ConfigError
+from barrel_p2p.process.labels import NO_ITEMS, Items, Labels, Meta, labels_of
 from barrel_p2p.term.types import Atom, Pid
 
 if TYPE_CHECKING:
@@ -87,6 +88,10 @@ class Resolver(ABC):
         """Send to the process of a name as soon as it runs."""
         raise NotImplementedError
 
+    def for_labels(self, to: ServerName, labels: Labels) -> Resolver:
+        """The registry as an address with ``meta``, ``where`` or ``prefer`` sees it."""
+        raise NotImplementedError
+
 
 class _OfProgram(Resolver):
     """An object that a program gave to ``via``."""
@@ -107,15 +112,28 @@ class _OfProgram(Resolver):
 class ServerName:
     """A name in a registry. ``global_`` and ``via`` create it."""
 
-    __slots__ = ("is_idempotent", "name", "registry")
+    __slots__ = ("_labels", "is_idempotent", "name", "registry")
 
-    def __init__(self, registry: Any, name: Any, is_idempotent: bool = False) -> None:
+    def __init__(self, registry: Any, name: Any, is_idempotent: bool = False, _labels: Labels | None = None) -> None:
         self.registry = registry
         """The registry that resolves the name, such as ``"pool"``, or an object of your own."""
         self.name = name
         """The name within that registry."""
         self.is_idempotent = is_idempotent
         """Whether a request to this address may be handled twice."""
+        self._labels = _labels
+
+    @property
+    def _where(self) -> Items:
+        return NO_ITEMS if self._labels is None else self._labels.where
+
+    def _start_meta(self) -> Meta:
+        """The metadata of a process that starts under this address. Raises TypeError for the address of a caller."""
+        if self._labels is None:
+            return {}
+        if not self._labels.is_for_start:
+            raise TypeError(f"a server can't start as {self!r}: where= and prefer= are for its callers. Use meta=")
+        return self._labels.given["meta"]
 
     def resolver(self, runtime: Runtime) -> Resolver:
         """The registry of this name.
@@ -125,9 +143,10 @@ class ServerName:
         """
         if isinstance(self.registry, str):
             try:
-                return runtime.name_resolvers[self.registry]
+                resolver = runtime.name_resolvers[self.registry]
             except KeyError:
                 raise ConfigError(f"{self!r}: this node has no registry called {self.registry!r}") from None
+            return resolver if self._labels is None else resolver.for_labels(self, self._labels)
         if isinstance(self.registry, tuple):
             if runtime.remote_resolver is None:
                 raise ConfigError(f"{self!r}: this runtime has no network to ask {self.registry[1]}")
@@ -177,6 +196,8 @@ class ServerName:
     def __repr__(self) -> str:
         if self.registry == "entities" and isinstance(self.name, tuple):
             return f"entity{self.name!r}"
+        if self._labels is not None:
+            return f"via({self.registry!r}, {self.name!r}, {self._labels})"
         return f"global_({self.name!r})" if self.registry == "global" else f"via({self.registry!r}, {self.name!r})"
 
 
@@ -203,10 +224,18 @@ def entity(kind: str, key: Any) -> ServerName:
     return ServerName("entities", (kind, key))
 
 
-def via(registry: Any, name: Any) -> ServerName:
+def via(
+    registry: Any,
+    name: Any,
+    *,
+    meta: Mapping[Any, Any] | None = None,
+    where: Mapping[Any, Any] | None = None,
+    prefer: Mapping[Any, Any] | None = None,
+) -> ServerName:
     """Return the address of a pool or a registered service.
 
     >>> await call(via("pool", "thumbnails"), image)     # any instance of a service
+    >>> await call(via("pool", "thumbnails", where={"version": 2}, prefer={"zone": "a"}), image)
     >>> await call(via("registry", "counter"), "inc")    # its first instance
     >>> await call(via(("Elixir.Registry", "shop@127.0.0.1"), (Atom("Elixir.Shop.Names"), b"till")), "total")
 
@@ -216,7 +245,17 @@ def via(registry: Any, name: Any) -> ServerName:
             with ``whereis_name/1`` on another node, which is asked by a remote call. ``call``, ``stop`` and the
             ``start`` functions take such a remote name, but ``send`` doesn't.
         name: a name as that registry takes it.
+        meta: the metadata of a pool's server that starts under this address. ``stop`` takes the same address.
+        where: use only the instances of a pool whose metadata has these items. Keys and values compare as terms.
+        prefer: use the instances with these items first. A call goes to another instance only if it would have to
+            wait, or if no preferred instance is healthy.
+
+    Raises:
+        TypeError: a keyword argument isn't a mapping, ``registry`` isn't ``"pool"``, or ``meta`` comes with another.
+        EncodeError: a key or a value has no form as a term.
     """
+    if meta is not None or where is not None or prefer is not None:
+        return ServerName(registry, name, _labels=labels_of(registry, meta=meta, where=where, prefer=prefer))
     if isinstance(registry, tuple):
         module, node = registry
         registry = (Atom(module), Atom(node))

@@ -63,6 +63,8 @@ class Registry:
 
             node.registry.register("counter", pid, {"shard": 1})
 
+        If the process is the server of a pool that isn't offered yet, this service is offered together with it.
+
         Args:
             name: Any term of up to 4 KiB, such as ``"db"`` or ``(Atom("room"), 7)``. The same text as ``str`` and as
                 bytes is one name. An ``Atom`` is another name.
@@ -81,7 +83,9 @@ class Registry:
             raise NoProc(NOPROC, f"{pid!r} can't offer {name!r}: it is not a live process")
         if self._runtime.has_stopped:
             raise NoProc(NOPROC, f"{pid!r} can't offer {name!r}: {self._runtime.name} has stopped")
-        self._service.register(name, pid, {} if meta is None else meta)
+        meta = {} if meta is None else meta
+        if not self._service.reservations.add_name(name, pid, meta):
+            self._service.register(name, pid, meta)
 
     def update(self, name: Any, meta: Mapping[Any, Any]) -> None:
         """Replace the metadata of a service of this node in one step, so that no node sees the service gone.
@@ -90,7 +94,7 @@ class Registry:
 
             node.registry.update("web", {"port": 8000, "weight": 5})
 
-        Subscribers get ``service_registered`` again.
+        Subscribers get ``service_registered`` again. The server of a pool can also use this in its ``init``.
 
         Raises:
             NoProc: This node offers no service of that name.
@@ -99,12 +103,15 @@ class Registry:
         """
         if not isinstance(meta, Mapping):
             raise ValueError(f"the metadata of {name!r} must be a mapping, not a {type(meta).__name__}")
+        if self._service.reservations.update(name, meta):
+            return
         if self._runtime.has_stopped or not self._service.offers(name):
             raise NoProc(NOPROC, f"can't update {name!r}: {self._runtime.name} offers no such service. Register it")
         self._service.update(name, copied(dict(meta)))
 
     def unregister(self, name: Any) -> None:
         """Stop offering a service of this node. Nothing happens if there is none of that name."""
+        self._service.reservations.remove_name(name)
         self._service.unregister(name)
 
     # --- looking up ---------------------------------------------------------------------------------------------------
@@ -126,8 +133,8 @@ class Registry:
         return self._service.copies(name)
 
     def lookup_local(self, name: Any) -> Service | None:
-        """The instance of this node."""
-        service = self._service.local.get(name_key(name))
+        """The instance of this node. The server of a pool shows here before it is offered."""
+        service = self._service.local.get(name_key(name)) or self._service.reservations.service(name)
         return None if service is None else for_program(service)
 
     async def whereis(self, name: Any, retries: int = RETRIES) -> Service | None:
@@ -292,7 +299,7 @@ class _Names(Resolver):
         return True
 
     def local_holder(self, name: Any) -> Pid | None:
-        service = self._service.local.get(name_key(name))
+        service = self._service.local.get(name_key(name)) or self._service.reservations.service(name)
         return None if service is None else service.pid
 
     def unregister_name(self, name: Any) -> None:

@@ -13,11 +13,15 @@ Departures from the Erlang library, which its nodes can't notice:
 - A node answers ``not_found`` if it is already searching the same name for the same origin. The request has come on a
   second path. Without this rule a race would follow every path instead of visiting every node.
 - A node answers from all that it knows of the cluster, even at the last hop. The Erlang library knows its own services.
+
+A *narrowed* search looks for a service with certain metadata. Its name is ``{barrel_p2p_where, Name, Items}``. A node
+that doesn't know this form takes it for the name of a service that it lacks, and passes the request on.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Sequence
+from collections import deque
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from math import inf
 from random import Random
 from typing import Any, Final, Literal
@@ -39,6 +43,7 @@ HOP_WAIT_S: Final = 0.9  # times the hops that are left: at most 3.6 s, and Erla
 MAX_SEARCHES: Final = 256  # for other nodes at the same time, router_max_in_flight of the Erlang library
 MAX_VISITED: Final = 64  # nodes in one request; far more than ``TTL`` hops can visit
 MAX_NAME: Final = 4096  # bytes, as in the registry
+MAX_NARROWED: Final = 8  # far searches in ``WAIT_S``. A program may ask for other metadata with each call.
 
 Where = tuple[Atom, Pid]
 Failure = Literal["not_found", "ttl_expired", "overloaded"]
@@ -161,17 +166,22 @@ class Search(TableMachine[Event, Action]):
         self.asks: dict[Hashable, _Search] = {}
         self.serving = 0
         self._went_far_at: dict[Hashable, float] = {}  # of frugal searches, by the key of the name
+        self._narrowed_at = deque([-inf] * MAX_NARROWED, MAX_NARROWED)  # of the latest that went far
 
     def _on_sought(self, event: Sought) -> None:
         name_key = term_key(event.name)
         key: Hashable = (name_key, self._name)
         ttl = TTL - 1
         if event.is_frugal and key not in self._searches:
-            if self._now < self._went_far_at.get(name_key, -inf) + WAIT_S:
+            _, where = read_narrowed(event.name)
+            last = max(self._went_far_at.get(name_key, -inf), self._narrowed_at[0] if where else -inf)
+            if self._now < last + WAIT_S:
                 key = (name_key, "near")  # so that no search that must go far joins this one
                 ttl = 1
             else:
                 put_newest(self._went_far_at, name_key, self._now, MAX_SEARCHES)
+                if where:
+                    self._narrowed_at.append(self._now)
         search = self._searches.get(key)
         if search is not None:
             search.tokens[event.token] = None
@@ -260,6 +270,19 @@ class Search(TableMachine[Event, Action]):
 
 _ROUTE, _REQUEST, _REQ = Atom("$barrel_p2p_route"), Atom("route_request"), Atom("route_req")
 _FOUND, _ERROR = Atom("found"), Atom("error")
+_WHERE = Atom("barrel_p2p_where")
+
+
+def narrowed(name: Any, where: Mapping[Any, Any]) -> Any:
+    return (_WHERE, name, where)
+
+
+def read_narrowed(sought: Any) -> tuple[Any, Mapping[Any, Any]]:
+    """The name of the service that a search looks for, and the items that it must have."""
+    match sought:
+        case tuple((Atom() as tag, name, Mapping() as where)) if tag == _WHERE:
+            return name, where
+    return sought, {}
 
 
 def encode_request(request: Request, reply_to: tuple[Pid, Reference]) -> Any:

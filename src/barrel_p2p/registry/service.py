@@ -15,6 +15,7 @@ from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService, ServiceContext
+from barrel_p2p.errors import NameTaken
 from barrel_p2p.membership.erlang.entries import ErlangEntries
 from barrel_p2p.membership.erlang.runs import ErlangRuns
 from barrel_p2p.membership.peer import PeerChanged
@@ -22,6 +23,7 @@ from barrel_p2p.membership.reaper import Reaper
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.current import caller_in
+from barrel_p2p.process.labels import Labels, items_of
 from barrel_p2p.process.process import RUNNING
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.watch import Latest, Watch, Watches
@@ -29,9 +31,11 @@ from barrel_p2p.registry.early_casts import EarlyCasts
 from barrel_p2p.registry.metadata import Metadata
 from barrel_p2p.registry.meters import Meters
 from barrel_p2p.registry.proxies import Proxies
-from barrel_p2p.registry.search import PeerLost, Where
+from barrel_p2p.registry.reservations import Reservations
+from barrel_p2p.registry.search import MAX_NAME, PeerLost, Where, narrowed, read_narrowed
 from barrel_p2p.registry.search_driver import SearchDriver
 from barrel_p2p.registry.state import (
+    SERVICE_ENTRY,
     ProcessDown,
     Register,
     RegistryState,
@@ -51,6 +55,7 @@ from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.slices import in_slices
 from barrel_p2p.term.codec import decode, encode
 from barrel_p2p.term.keys import is_same, is_same_term, term_key
+from barrel_p2p.term.size import fits
 from barrel_p2p.term.types import Atom, Pid
 
 REGISTRY: Final = Atom("barrel_p2p_registry_replica")  # the replicated instance, shared with Erlang nodes
@@ -63,6 +68,7 @@ KIND: Final = {
 }
 TELL_AFTER_S: Final = 1.0  # an Erlang node may first forget the services of our former creation
 ENDED_AT_ONCE: Final = 200  # services that end together; takes up to five milliseconds on a slow machine
+MAX_ENTRY: Final = 1 << 16  # bytes of a service with its metadata, as ``OwnedMap`` allows
 
 _IMMUTABLE: Final = frozenset({int, str, bytes, Atom, float, bool, type(None), Pid})
 
@@ -106,6 +112,7 @@ class RegistryService(PeerListener, NodeService):
         self.search = SearchDriver(context, overlay, self._first_for_others)
         self.proxies = Proxies(context, self.lookup)
         self.meters = Meters(context, self.lookup)
+        self.reservations = Reservations()
         self.has_withdrawn = False
         self.stopped = asyncio.Event()
         self.metadata = Metadata(context, self.lookup)
@@ -147,6 +154,26 @@ class RegistryService(PeerListener, NodeService):
             provider = self._providers[service.pid] = _Provider({key: name})
             died = partial(self._died, service.pid, provider)
             provider.monitor = self._runtime.watch(service.pid, died)
+
+    def checked(self, name: Any, pid: Pid, meta: Mapping[Any, Any]) -> Service:
+        """A copy of a service that is registered later. Raises now what its name or its metadata would raise then."""
+        if not isinstance(meta, Mapping):
+            raise ValueError(f"the metadata of {name!r} must be a mapping, not a {type(meta).__name__}")
+        meta, node = dict(meta), self._context.name
+        self._context.check_size(len(encode(meta)) + 2 * len(encode(name)))
+        if not fits((name, node), MAX_NAME):
+            raise ValueError(f"the name of a service must not take more than {MAX_NAME} bytes")
+        if not fits((SERVICE_ENTRY, name, pid, node, meta), MAX_ENTRY):
+            raise ValueError(f"the metadata of {name!r} must not take more than {MAX_ENTRY} bytes")
+        return new_service(copied(name), pid, node, copied(meta))
+
+    def check_free(self, name: Any) -> None:
+        """Raise NameTaken if a live process of this node offers a service of that name."""
+        key = name_key(name)
+        if key in self.local:
+            self._replace_if_exiting(key, name)
+        if key in self.local:
+            raise NameTaken(f"this node has a service {name!r}")
 
     def _replace_if_exiting(self, key: Hashable, name: Any) -> None:
         """End our service of that name ahead of its monitor, if its process has begun to exit."""
@@ -289,15 +316,35 @@ class RegistryService(PeerListener, NodeService):
         node, pid = found
         if node == self._context.name or self.is_outdated(pid):
             return None
-        self.early_casts.release(name, pid)
+        self.early_casts.release(name, [], pid)
         return found
+
+    async def ask_others_for(self, name: Any, labels: Labels) -> Service | None:
+        """Search frugally for a service whose metadata has the items of ``where``.
+
+        The node of the service has the last word, because the copy of the node that has answered may be outdated.
+        """
+        sought = narrowed(name, labels.given["where"])
+        found = await self.ask_others(sought, is_frugal=True) if fits(sought, MAX_NAME) else None
+        if found is None:
+            return None
+        node, pid = found
+        meta = await self.metadata.fetch(name, node, pid)
+        if meta is None or not labels.where <= items_of(meta):
+            return None
+        self.early_casts.release(name, [meta], pid)
+        return new_service(name, pid, node, meta)
 
     def is_outdated(self, pid: Pid) -> bool:
         """Whether the node of a service has restarted, though its entry is still there."""
         return self.table[pid.node].has_restarted_since(pid.creation)
 
     def _first_for_others(self, name: Any) -> Service | None:
+        name, where = read_narrowed(name)
         services = self.lookup(name)
+        if where:
+            items = items_of(where)
+            services = [service for service in services if items <= items_of(service.meta)]
         return next((s for s in services if not self._withdrawn or s.node != self._runtime.name), None)
 
     # --- events -------------------------------------------------------------------------------------------------------
@@ -337,8 +384,8 @@ class RegistryService(PeerListener, NodeService):
         self.proxies.changed(changes)
         if self.early_casts:
             for change in changes:
-                if change.name in self.early_casts and self.lookup(change.name):
-                    self.early_casts.release(change.name)
+                if change.name in self.early_casts and (services := self.lookup(change.name)):
+                    self.early_casts.release(change.name, [service.meta for service in services])
 
     def _note_internal(self, name: Atom) -> None:
         if self.state.entries.has(name):

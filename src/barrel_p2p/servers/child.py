@@ -107,6 +107,8 @@ class ChildSpec:
             raise ConfigError(f"child {self.id!r}: a permanent child never ends for good, so it can't be significant")
         if self.max_backoff is not None and not _is_duration(self.max_backoff):
             raise ConfigError(f"child {self.id!r}: max_backoff must be seconds above 0, not {self.max_backoff!r}")
+        if isinstance(self.name, ServerName):
+            self.name._start_meta()  # It refuses the address of a caller.
 
     @property
     def modules(self) -> list[Any]:

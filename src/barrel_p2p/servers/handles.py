@@ -7,11 +7,13 @@ from functools import lru_cache, wraps
 from types import MethodType
 from typing import Any, ClassVar, NoReturn, ParamSpec
 
+from msgspec.structs import replace
+
 from barrel_p2p.process.call import GEN_CALL, address_text, call_one_way, gen_call
 from barrel_p2p.process.current import runtime_anywhere, runtime_of
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.traced import target_name
-from barrel_p2p.servers.methods import Method, methods_of
+from barrel_p2p.servers.methods import Method, capacities_of, methods_of
 from barrel_p2p.servers.parameters import Arguments
 from barrel_p2p.servers.streamed import StreamedReply
 from barrel_p2p.term import read_only
@@ -26,11 +28,14 @@ class Handle:
     __slots__ = ("_target",)  # one slot, because ``__getattr__`` slows each look-up
 
     _methods: ClassVar[dict[Callable[..., Any], Method]]  # by the function that the handle has for each
+    _capacities: ClassVar[dict[str, int]]
     _request_id: Any = None
 
     def __init__(self, to: Any, node: Any, timeout: float | None) -> None:
         if timeout is not None and not isinstance(timeout, (float, int)):
             raise TypeError(f"timeout must be seconds or None, not {timeout!r}")
+        if type(to) is ServerName and to._labels is not None and to._labels.limits is not self._capacities:
+            to = ServerName(to.registry, to.name, to.is_idempotent, replace(to._labels, limits=self._capacities))
         self._target = (to, timeout, node)
 
     def __getattr__(self, name: str) -> NoReturn:
@@ -99,7 +104,8 @@ def subclass_with(
 ) -> type[Any]:
     """A class of handles that has these functions for the methods of a server."""
     methods = {callers[name]: method for name, method in methods_of(server).items()}
-    return type(server.__name__, (base,), {"__slots__": slots, "_methods": methods, **callers})
+    fields = {"__slots__": slots, "_methods": methods, "_capacities": capacities_of(server)}
+    return type(server.__name__, (base,), fields | callers)
 
 
 handle_class: Callable[[type], type[Any]] = lru_cache(maxsize=1024)(_make_class)
@@ -128,7 +134,7 @@ def _caller(method: Method) -> Callable[..., Any]:
         to, timeout, node = self._target
         if type(to) is not ServerName or to.registry != "pool":
             return await call(self, *arguments, **keywords)
-        pool = ServerName(to.registry, to.name, is_idempotent=True)
+        pool = ServerName(to.registry, to.name, is_idempotent=True, _labels=to._labels)
         return await call(type(self)(pool, node, timeout), *arguments, **keywords)
 
     def stream(self: Handle, /, *arguments: Any, **keywords: Any) -> AsyncIterator[Any]:

@@ -19,6 +19,7 @@ from barrel_p2p.errors import Exit, Refused
 from barrel_p2p.process.accepted_calls import is_awaited
 from barrel_p2p.process.call import RemoteCall, is_cast, is_one_way
 from barrel_p2p.process.incidents import MAX_SUBJECT
+from barrel_p2p.process.labels import Meta
 from barrel_p2p.process.middleware import CallInfo
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import Process
@@ -48,7 +49,7 @@ SLICE_S: Final = 0.005
 class Offering(Protocol):
     """What a server needs of the registry ``pool``."""
 
-    def reserve(self, name: Any, pid: Pid) -> Pid:
+    def reserve(self, name: Any, pid: Pid, meta: Meta) -> Pid:
         """Keep a name for a process that starts. Return the process of this node that has the name now."""
 
     def offer(self, name: Any) -> None:
@@ -76,14 +77,15 @@ class _PoolResolver(Protocol):
 
 
 class PooledLoop(ServerLoop):
-    __slots__ = ("_errors", "_offering", "_servers", "_service", "calls", "orphans")
+    __slots__ = ("_errors", "_meta", "_offering", "_servers", "_service", "calls", "orphans")
 
     calls: WaitingCalls  # It is ``waiting`` only while a limit or a caller needs it.
     orphans: Orphans
 
     def __init__(self, server: GenServer, name: ServerName, parent: Process | None, runtime: Runtime) -> None:
         super().__init__(server, name, parent, screens=True)
-        resolver = cast("_PoolResolver", name.resolver(runtime))
+        self._meta: Final = name._start_meta()
+        resolver = cast("_PoolResolver", ServerName(POOL, name.name).resolver(runtime))
         self._offering: Final = resolver.offers
         self._servers: Final = resolver.serving
         self._service: Final = name.name
@@ -120,7 +122,7 @@ class PooledLoop(ServerLoop):
 
     async def _take_name(self, name: ServerName) -> None:
         await self.process.runtime.wait_if_exiting(self._offering.last_holder(self._service))
-        holder = self._offering.reserve(self._service, self.process.pid)
+        holder = self._offering.reserve(self._service, self.process.pid, self._meta)
         if holder != self.process.pid:
             raise Stop((ALREADY_STARTED, holder))
 

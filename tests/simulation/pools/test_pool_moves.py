@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import pytest
 
-from barrel_p2p import Atom, CallError, GenServer, Refused, call, cast, method, monitor, send
+from barrel_p2p import Atom, CallError, GenServer, Refused, call, cast, method, monitor, send, via
 from barrel_p2p.pools import wire
 from barrel_p2p.testing.world import World
 from harness.pools import POOL, Worker, failures, fleet, pid_on, series, traffic
@@ -61,8 +61,8 @@ async def disturb(world, callers, workers):
     world.heal()
 
 
-async def ask(rng, number):
-    handle = Numbered.at(POOL, timeout=rng.choice([1, 5, None]))
+async def ask(rng, number, address):
+    handle = Numbered.at(address, timeout=rng.choice([1, 5, None]))
     seconds = rng.expovariate(3)
     with suppress(CallError, TimeoutError):
         async with asyncio.timeout(rng.choice([rng.random(), None, None])):
@@ -75,12 +75,23 @@ async def ask(rng, number):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_choosy", [False, True])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_no_request_is_handled_twice_and_every_call_ends(seed):
-    handled = Counter()
+def test_no_request_is_handled_twice_and_every_call_ends(seed, is_choosy):
+    by_version = {1: Counter(), 2: Counter()}
+    versions = {}  # that the requests have asked for
 
     def app(node):
-        return Numbered.start(handled, name=POOL)
+        name = "own" if node is None else node.name.partition("@")[0]
+        meta = {"version": 2 if name in ("a", "b") else 1, "zone": name in ("a", "c")}
+        return Numbered.start(by_version[meta["version"]], name=via("pool", "work", meta=meta))
+
+    def address(rng, number):
+        if not is_choosy:
+            return POOL
+        where = rng.choice([{}, {"version": 1}, {"version": 2}])
+        versions[number] = where.get("version")
+        return via("pool", "work", where=where, prefer=rng.choice([None, {"zone": True}, {"zone": False}]))
 
     async def play(world):
         callers = await world.cluster(2)
@@ -91,10 +102,11 @@ def test_no_request_is_handled_twice_and_every_call_ends(seed):
         faults = asyncio.create_task(disturb(world, callers, workers))
         calls = []
         for number in range(240):
-            calls.append(world.rng.choice(callers).run(ask, world.rng, number))
+            calls.append(world.rng.choice(callers).run(ask, world.rng, number, address(world.rng, number)))
             await asyncio.sleep(world.rng.expovariate(15))
         await asyncio.wait_for(asyncio.gather(faults, *calls), 300)
-        assert max(handled.values()) == 1
+        assert max((by_version[1] + by_version[2]).values()) == 1
+        assert all(versions.get(number) in (None, version) for version, runs in by_version.items() for number in runs)
         assert any(wire.WITHDRAW.encode() in packet for packet in packets)
 
         await asyncio.sleep(15)
@@ -209,7 +221,19 @@ async def test_malformed_messages_change_nothing(world):
 
     def talk_nonsense(node):
         ref = monitor(pid_on(worker))
-        for what in "ask", "waits", "begun", "want", "cancel", "free", "withdraw", "lacks", "other":
+        for what in (
+            "ask",
+            "waits",
+            "begun",
+            "want",
+            "cancel",
+            "free",
+            "withdraw",
+            "lacks",
+            "limits?",
+            "limits",
+            "other",
+        ):
             for body in 1, ref, Atom("x"), [[]], [ref], [(ref, 1.0), (ref, "x")], {}:
                 send((wire.SERVICE, node), (Atom(what), pid_on(worker), body))
                 send((wire.SERVICE, node), (Atom(what), body, body))
