@@ -218,8 +218,9 @@ bench-peers: optimized $(VENV)/.python3.13  ## Calls, messages and failure detec
 bench-streams: optimized  ## Byte streams beside TLS, and a forwarded port beside ssh -L if sshd is installed (as root, under three minutes)
 	$(BIN)/python -m benchmarks streams
 
-bench-pool: optimized bench-rivals  ## Calls to a pool of three workers beside gRPC and NATS, also under load (some seven minutes)
+bench-pool: optimized bench-rivals  ## Calls to a pool of three workers beside gRPC and NATS, also under load and in a failover (some twelve minutes)
 	$(BIN)/python -m benchmarks pool
+	$(BIN)/python -m benchmarks failover
 
 bench-payloads: optimized erlang $(VENV)/.rivals $(VENV)/.newest-rivals  ## Calls with records beside pickle, msgspec and gRPC (some three minutes)
 	$(BIN)/python -m benchmarks payloads

@@ -10,6 +10,7 @@ BENCHMARKS: Final = {
     "streams": ("streams.run", "byte streams beside TLS streams, and a forwarded port beside ssh -L"),
     "peers": ("peers.run", "calls, messages and failure detection beside zenoh, Pulsing, casty and xoscar"),
     "pool": ("pool", "calls to a pool of workers beside gRPC and NATS"),
+    "failover": ("pool_failover", "a worker of a pool is killed, frozen or cut off, beside gRPC and NATS"),
     "payloads": ("payloads.run", "calls with records beside pickle, msgspec and gRPC"),
     "tables": ("tables.run", "maps, the registry and broadcasts beside Mnesia and pg"),
     "paths": ("paths", "an upload and calls on slow and lossy paths, over QUIC and TCP"),

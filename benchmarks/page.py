@@ -143,6 +143,7 @@ def text(results: Path = RESULTS) -> str:
         "loopback": ("Messages on loopback", messages),
         "streams": ("Byte streams and forwarded ports", streams),
         "pool": ("Pools", pool),
+        "failover": ("The failover of a pool", failover),
         "payloads": ("Records and arrays", lambda _: "These figures have [their own page](payloads.md)."),
         "tables": ("Maps, the registry and broadcasts", tables),
         "paths": ("Slow and lossy paths", paths),
@@ -232,6 +233,34 @@ def pool_targets(document: Document) -> str:
             ratio = medians[callers, "pool"] / median
             verdicts.append([f"{callers} at a time", BALANCERS[system], *_verdict(ratio, POOL_TARGETS[system])])
     return markdown(["calls", "the pool beside", "target ratio", "result"], verdicts)
+
+
+def failover(document: Document) -> str:
+    names = BALANCERS | {"grpc tuned": "gRPC with keep-alive", "nats tuned": "NATS with keep-alive"}
+    trials: dict[str, dict[str, Document]] = {}
+    for row in document["rows"]:
+        trials.setdefault(f"{row['fault']}, calls of {1000 * row['call_s']:,g} ms", {})[row["system"]] = row
+
+    def cell(row: Document) -> str:
+        goes_on = row["last_s"] > 0.9 * document["seconds"]
+        return f"{row['failed']} (still failing)" if goes_on else f"{row['failed']} ({row['last_s']:g} s)"
+
+    def verdict(rows: dict[str, Document]) -> str:
+        rivals = [row["failed"] for system, row in rows.items() if system != "pool"]
+        return "-" if not rivals else "met" if rows["pool"]["failed"] <= min(rivals) / 2 else "MISSED"
+
+    systems = dict.fromkeys(row["system"] for row in document["rows"])
+    lines = [[title, *map(cell, rows.values()), verdict(rows)] for title, rows in trials.items()]
+    watching = document["watching"]
+    parts = [
+        f"One of three workers fails under 50 calls per second, which go on for {document['seconds']:g} s. "
+        "Each cell has the failed calls, and how long after the fault the last of them began. "
+        "The target is half the failed calls of the best rival.",
+        markdown(["the worker is", *(names[each] for each in systems), "target"], lines),
+        f"A caller with long calls open to {watching['nodes']} nodes spends {watching['cpu_percent']:g} % of a core on "
+        f"watching them. It then retries the call of a frozen node within {watching['longest_retry_s']:g} s.",
+    ]
+    return "\n\n".join(parts)
 
 
 def _medians(document: Document, figure: str | None = None) -> dict[tuple[str, str], float]:

@@ -199,6 +199,10 @@ async def start_grpc(stack: AsyncExitStack, loads: Loads) -> Ask:
     return lambda: echo(PAYLOAD, timeout=TIMEOUT_S)
 
 
+def find_nats() -> str | None:
+    return shutil.which("nats-server") or shutil.which("nats-server", path="/usr/sbin")
+
+
 async def start_nats(stack: AsyncExitStack, loads: Loads, program: str) -> Ask:
     import nats
 
@@ -269,7 +273,7 @@ async def main(seconds: float, rounds: int) -> dict[str, Any]:
         else:
             systems["grpc"] = await start_grpc(stack, loads)
             versions["grpcio"] = version("grpcio")
-        broker = shutil.which("nats-server") or shutil.which("nats-server", path="/usr/sbin")
+        broker = find_nats()
         if broker is None or importlib.util.find_spec("nats") is None:
             left_out["NATS"] = "it needs `make bench-rivals`"
         else:

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from harness import needs
-from harness.net.wire import why_no_namespaces
+from harness.net.wire import skip_without_namespaces, why_no_namespaces
 from harness.paths import ROOT
 
 
@@ -165,6 +165,15 @@ def test_a_pool_is_measured_with_one_caller_and_with_fifty(tmp_path: Path) -> No
     assert [row["figure"] for row in figures["load"] if row["system"] == "pool"] == ["p99", "goodput"]
     rows = figures["rows"]
     assert [row["callers"] for row in rows if row["system"] == "pool" and row["median"] > 0] == [1, 50]
+
+
+@pytest.mark.tools
+def test_the_failover_of_a_pool_is_measured_for_each_fault(tmp_path: Path) -> None:
+    skip_without_namespaces()
+    figures = measured("failover", "--seconds", "0.5", "--watched", "3", into=tmp_path / "failover.json")
+    rows = [row for row in figures["rows"] if row["system"] == "pool"]
+    assert len(rows) == 6 and all(row["failed"] > 0 for row in rows if row["call_s"] == 2)
+    assert figures["watching"]["longest_retry_s"] > 0
 
 
 @pytest.mark.tools
