@@ -22,7 +22,8 @@ class Pools:
             # in Erlang: erpc:call(Node, barrel_p2p_pool, call, [thumbnails, {resize, Image}])
 
         Args:
-            name: The name of the pool, or its address. Erlang may write a text as a binary or as an atom.
+            name: The name of the pool, or its address, whose ``where`` and ``prefer`` then hold for those calls. Erlang
+                may write a text as a binary or as an atom.
 
         Raises:
             ConfigError: The node isn't running, or ``name`` can't be the name of a pool.

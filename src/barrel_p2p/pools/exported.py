@@ -12,7 +12,7 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.distribution.remote.timeouts import DEFAULT_TIMEOUT_MS, seconds_of
 from barrel_p2p.errors import ConfigError, EncodeError, Refused
 from barrel_p2p.process.call import call
-from barrel_p2p.process.names import ServerName, via
+from barrel_p2p.process.names import ServerName
 from barrel_p2p.registry.service import copied, name_key
 from barrel_p2p.servers.pooled import POOL
 from barrel_p2p.support.shown import shown
@@ -29,13 +29,15 @@ class ExportedPools:
         context.exports.serve(self._call, MODULE, "call")
 
     def add(self, name: object) -> None:
+        labels = None
         if isinstance(name, ServerName) and name.registry == POOL:
+            labels = None if name._labels is None or name._labels.is_for_start else name._labels
             name = name.name
         try:
             key = name_key(name)
         except EncodeError as error:
             raise ConfigError(f'export takes the name in via("pool", name), not {shown(name, 100)}') from error
-        self._addresses[key] = via(POOL, copied(name))
+        self._addresses[key] = ServerName(POOL, copied(name), _labels=labels)
 
     async def _call(self, name: object, request: object, timeout_ms: object = DEFAULT_TIMEOUT_MS) -> object:
         return await call(self._address_of(name), request, seconds_of(timeout_ms))

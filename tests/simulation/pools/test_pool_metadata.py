@@ -211,6 +211,14 @@ async def test_where_binds_a_retry(world, fault, canaries):
 
 
 @story
+async def test_where_binds_the_calls_of_an_exported_address(world):
+    front, (stable, canary), _ = await labelled_fleet(world, V1, V2)
+    await front.run(front.node.pools.export, pool(where=V2))
+    for _ in range(10):
+        assert await stable.run(stable.node.rpc, front.name, "barrel_p2p_pool", "call", ["work", 0]) == canary.name
+
+
+@story
 async def test_values_compare_as_terms_and_the_error_lists_them(world):
     caller, workers, _ = await labelled_fleet(world, {"v": 1}, {"v": True}, {"v": "a"}, {Atom("v"): 1})
     for where, host in zip(({"v": 1}, {b"v": True}, {"v": b"a"}, {Atom("v"): 1}), workers, strict=True):
