@@ -253,6 +253,7 @@ async def main(seconds: float, watched: int) -> dict[str, Any]:
     rows = []
     for fault, call_s in product(FAULTS, CALLS_S):
         rows += await trial(fault, call_s, seconds, systems)
+        print(*rows[-len(systems) :], sep="\n", flush=True)
     watching = await asyncio.to_thread(pool_watch.measure, watched, seconds)
     return {"seconds": seconds, "versions": versions, "left_out": left_out, "rows": rows, "watching": watching}
 
