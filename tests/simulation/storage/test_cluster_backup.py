@@ -489,6 +489,30 @@ async def test_what_cannot_be_read_fails_the_backup(world, tmp_path):
     assert set((await ops.back_up(without=["job", "tenant"])).parts) == {"settings", "reminders"}
 
 
+@story
+async def test_both_kinds_of_reminders_keep_their_attempts(world, tmp_path):
+    class Failing(Shop):
+        async def _mail(self, key, payload):
+            attempts["function"].append(attempt())
+            raise OSError("the mail server is away")
+
+    async def fail(self, name):
+        attempts["entity"].append(attempt())
+        raise OSError("the bank is away")
+
+    attempts, shop = {"function": [], "entity": []}, Failing()
+    shop.job.handle_reminder = fail
+    hosts = await world.cluster(2, shop, admin_nodes=ADMINS)
+    await shop.fill(hosts[0], due_s=0)
+    ops = await operator(world, hosts[0], tmp_path / "backup")
+    await world.until(lambda: all(len(each) >= 6 for each in attempts.values()), 120)
+    assert (await ops.back_up()).parts["reminders"] == (1, 0)
+    host, _ = await begin_anew(world, hosts, shop)
+    await (await operator(world, host, ops.file)).restore()
+    await world.until(lambda: all(len(each) >= 8 for each in attempts.values()), 300)
+    assert all(each == list(range(1, len(each) + 1)) for each in attempts.values())
+
+
 async def assert_kept(ops, text, **options):
     """The backup fails, and changes nothing in the folder of its file."""
     earlier = {file: file.read_bytes() for file in ops.file.parent.iterdir()}

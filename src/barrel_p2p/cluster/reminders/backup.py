@@ -1,6 +1,7 @@
 """The pending reminders of ``node.reminders``, as a backup of the cluster has them.
 
 The key is a term. The value is the term ``{DueMs, Payload, Version}``, where a parked reminder has no version.
+If attempts have failed, a second term follows: ``{Failures, Crashes, RetryMs}``. A member of 0.13.0 ignores it.
 Schedules are left out, because each start of the program makes them again.
 """
 
@@ -11,6 +12,7 @@ from typing import Any, Final
 
 from barrel_p2p.cluster.reminders.absence import ALONE_S
 from barrel_p2p.cluster.reminders.kinds import OURS, due_ms, is_parked, kind_of, parked
+from barrel_p2p.cluster.reminders.ledger import Count
 from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.errors import Refused
 from barrel_p2p.replication.entry import Entry
@@ -35,16 +37,18 @@ class ReminderBackup:
             if not (kind_of(entry.key) or "").startswith(OURS):
                 _, payload, version = entry.value
                 value = (due_ms(entry), payload, () if is_parked(entry) else version)
-                yield passing_on(encode, entry.key), passing_on(encode, value)
+                count = self._runner.ledger.count_of(entry)
+                attempts = encode((count.failures, count.crashes, count.retry_ms)) if count.failures else b""
+                yield passing_on(encode, entry.key), passing_on(encode, value) + attempts
 
     def restore(self, entries: list[tuple[bytes, bytes]], *, overwrites: bool) -> tuple[int, list[bytes]]:
         """Return the number of keys that keep their reminders, and those of them whose reminders differ."""
-        decode, wall_ms = self._context.codec.decode, self._context.calendar.wall_ms()
+        codec, wall_ms = self._context.codec, self._context.calendar.wall_ms()
         kept = 0
         differing = []
         for encoded, data in entries:
-            key = decode(encoded)
-            at_ms, payload, version = decode(data)
+            key = codec.decode(encoded)
+            (at_ms, payload, version), end = codec.decode_prefix(data)
             old = self._copy.find(term_key(key))
             if old is not None and not overwrites:
                 kept += 1
@@ -57,6 +61,9 @@ class ReminderBackup:
                 self._copy.put(key, at_ms, payload, version)
             except ValueError as error:
                 raise Refused(f"the reminders of the backup find no room: {error}") from None
+            if end < len(data) and (restored := self._copy.find(term_key(key))) is not None:
+                attempts, _ = codec.decode_prefix(data, end)
+                self._runner.ledger.restore(restored, Count(0, *attempts))
         return kept, differing
 
     async def catch_up(self) -> None:

@@ -27,7 +27,7 @@ from msgspec.structs import astuple, replace
 
 from barrel_p2p.cluster.reminders.attempts import pause_after_crash, runner_id
 from barrel_p2p.cluster.reminders.copy import Copy
-from barrel_p2p.cluster.reminders.kinds import FAILED, RUNNING, due_ms, kind_of, parked
+from barrel_p2p.cluster.reminders.kinds import FAILED, RUNNING, due_ms, kind_of, parked, token
 from barrel_p2p.cluster.reminders.runs import Job
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.ormap import Change
@@ -144,14 +144,25 @@ class Ledger:
             if index in self._counts and not self._is_closed:
                 self._copy.remove_fired(self._counts[index])
 
+    def count_of(self, reminder: Entry) -> Count:
+        """The count of a function's reminder, for a backup."""
+        return self.count(_job_of(reminder), token(reminder))
+
+    def restore(self, reminder: Entry, count: Count) -> None:
+        """Give a restored reminder the count of its original, which had another token."""
+        self._keep(_job_of(reminder), replace(count, run=token(reminder)))
+
     def _store(self, job: Job, count: Count, pause_s: float) -> Count:
         count = replace(count, retry_ms=self._context.calendar.wall_ms() + round(1000 * pause_s))
+        self._keep(job, count)
+        return count
+
+    def _keep(self, job: Job, count: Count) -> None:
         key = _count_key(job)
         try:
             self._put(key, astuple(count))
         except ValueError:
             put_newest(self._unstored, term_key(key), count, MAX_UNSTORED)
-        return count
 
     def _put(self, key: Any, payload: Any) -> None:
         wall_ms = self._context.calendar.wall_ms()
@@ -208,6 +219,11 @@ class Ledger:
                     self._put(key, dict(self._running[kind]))
             elif (entry := self._copy.find(term_key(key))) is not None:
                 self._copy.remove_fired(entry)
+
+
+def _job_of(reminder: Entry) -> Job:
+    """Only its kind and its index matter here."""
+    return Job(kind_of(reminder.key) or "", reminder.index, part=0, at_ms=0, version=None)
 
 
 def _count_key(job: Job) -> tuple[str, str, int]:

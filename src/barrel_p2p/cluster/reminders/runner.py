@@ -113,7 +113,7 @@ class Runner(Driver):
         self._first_old_ms = min(map(due_ms, reminders), default=inf)
         self._changed: deque[Entry] = deque()  # that the machine has yet to hear of
         self.progress = Progress(self._old.values())
-        self._ledger = Ledger(copy, self._old.values())
+        self.ledger = Ledger(copy, self._old.values())
         self.delivery = Delivery(copy, registry, self.is_for_function)
         self._work: dict[str, Work] = {}
         self._installers = Installers()
@@ -173,13 +173,13 @@ class Runner(Driver):
         try:
             await wait_until(lambda: not self._attempts, self._attempt_ended, FINISH_S)
         finally:
-            self._ledger.withdraw()
+            self.ledger.withdraw()
         for attempt in self._attempts.values():
             text = "%s is interrupted, because this node stops and has waited %g s for it. It will run again"
             log.warning(text, attempt.call.title, FINISH_S)
 
     def stop(self) -> None:
-        self._ledger.close()
+        self.ledger.close()
         super().stop()
 
     # --- the pause for a backup or a restore --------------------------------------------------------------------------
@@ -276,7 +276,7 @@ class Runner(Driver):
                 # Its node may stop before a retry comes. Only a subscriber's reminder may return with its token.
                 self._copy.begun.add(old)
         self.progress.changed(changes)
-        self._ledger.changed(changes)
+        self.ledger.changed(changes)
         self._update_soon(entry for change in changes if (entry := change.new or change.old) is not None)
 
     def _update_soon(self, entries: Iterable[Entry]) -> None:
@@ -338,7 +338,7 @@ class Runner(Driver):
     def _review(self, work: Work) -> None:
         """Do what depends on the wall clock, and not on a change of the map."""
         self._timers.start(("review", work.kind), REVIEW_S, self._review, work)
-        self._ledger.review(work.kind)
+        self.ledger.review(work.kind)
         wall_ms = self._context.calendar.wall_ms()
         if isinstance(work, Schedule):
             if not any(self._is_old(span.entry) for span in self.progress.spans(work.kind)):
@@ -376,12 +376,12 @@ class Runner(Driver):
             self.tell(runs.Ended(job, retry_s=call))
             self._update(work, job.index)
             return
-        count = self._ledger.count(job, call.run)
+        count = self.ledger.count(job, call.run)
         if (wait_s := self._wait_s(job, call, count)) > 0:
             self.tell(runs.Ended(job, retry_s=wait_s))
             return
         attempt = _Attempt(runs.Run(job, runs.BACKOFF.nth(count.failures)), call, count, self._clock.now())
-        arguments = (attempt, self._ledger.note(job, count), lambda: work.job(job.index) == job)
+        arguments = (attempt, self.ledger.note(job, count), lambda: work.job(job.index) == job)
         process = runtime.fresh_variables().run(runtime.spawn, _call, arguments)
         process.label = call.title
         attempt.process = process
@@ -393,7 +393,7 @@ class Runner(Driver):
 
     def _wait_s(self, job: runs.Job, call: Call, count: Count) -> float:
         """How long a call must wait, because of its earlier attempts on any node."""
-        crashed = self._ledger.count_crash(job, count)
+        crashed = self.ledger.count_crash(job, count)
         wait_s = ((crashed or count).retry_ms - self._context.calendar.wall_ms()) / 1000
         if crashed is not None:
             text = "%s lost its node in attempt %d, and runs again in %.0f s"
@@ -428,14 +428,14 @@ class Runner(Driver):
         self._attempt_ended.set()
         self._timers.cancel(("slow", job.index))
         if attempt.is_interrupted and not attempt.has_returned:
-            self._ledger.ended(job, is_interrupted=True)
+            self.ledger.ended(job, is_interrupted=True)
             self.tell(runs.Ended(job, retry_s=0))
             return
-        self._ledger.ended(job, is_interrupted=False)
+        self.ledger.ended(job, is_interrupted=False)
         if attempt.has_returned:
-            self._ledger.succeeded(job)
+            self.ledger.succeeded(job)
         else:
-            self._ledger.failed(job, attempt.count, attempt.run.backoff_s)
+            self.ledger.failed(job, attempt.count, attempt.run.backoff_s)
         if error is None and not attempt.has_returned and not self._draining:
             text = "the process of %s has ended, and is started again in %g s: %s"
             log.error(text, attempt.call.title, attempt.run.backoff_s, ReasonText(reason))
