@@ -206,7 +206,8 @@ def test_reminders_fire_once_and_at_their_time(history, end, heir, start):
     fire(shop, [key for key in ledger.stored if is_early(key)])
     shop.stop()
 
-    shop = start(heir)
+    shop = start(heir, days_ago=2.5)
+    shop.ask("run_for", 2.5)
     shop.ask("forget_reminders", len(ledger.stored))
     shop.stop()
 

@@ -57,6 +57,10 @@ class Keeper:
     async def sync_map(self, name):
         await self.node.maps.open(name, persist=True).synced()
 
+    async def run_for(self, days):
+        """Let time pass while the node runs. Downtime would not age its tombstones."""
+        set_clock_back(-days)
+
     async def tombstones(self, name):
         return self.node.maps.open(name, persist=True).statistics().tombstones
 
