@@ -114,10 +114,12 @@ FILES = (
     "unit/term/test_containers.py",
     "unit/term/test_what_travels.py",
 )
-#: These are no programs. They read the library's source, or count its function calls.
+#: These are no programs. They read the library's source, count its function calls, or edit a channel's features.
 READ_INTERNALS = (
     "cluster/node/test_thread_reads.py::test_each_method_for_any_thread_has_a_row",
     "guarantees/test_watches.py::test_the_watches_of_a_group_list_its_members_once",
+    "simulation/entities/test_call_meaning.py::test_a_node_that_knows_no_classes_of_refusals_gets_a_plain_one",
+    "simulation/global_names/test_user_locks.py::test_a_lock_does_not_wait_for_a_contact_of_the_last_release",
 )
 #: These expect a warning about a weakness that is gone.
 NEED_A_WARNING = ("simulation/atomic/test_atomic_rules.py::test_an_attribute_that_makes_refusals_slow_is_named_once",)
