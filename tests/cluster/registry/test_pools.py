@@ -66,7 +66,7 @@ async def test_blocking_code_and_commands_reach_a_pool_through_another_node(tmp_
         for node in front, seen:
             export_observer(node)
         for node in seen, unseen:
-            await Worker.start(node, [], name=POOL, node=node)
+            await Worker.start(node, [], name=via("pool", "work", meta={"v": int(node is seen)}), node=node)
         await Worker.start(seen, [], name=via("registry", Atom("atom")), node=seen)
         await until(lambda: len(front.registry.lookup("work")) == 2)
         assert await asyncio.to_thread(blocking) == {seen.name, unseen.name}
@@ -74,5 +74,5 @@ async def test_blocking_code_and_commands_reach_a_pool_through_another_node(tmp_
         assert "ValueError" in await barrel("call", front.name, "--service", "work", '"raise"', status=1)
         assert "nobody is registered" in await barrel("call", front.name, "--service", "none", "0", status=1)
         top = await barrel("top", front.name, "--once", "--interval", "0.1")
-        for row in "work +2 instances +0 ", f" +{seen.name} +0 +0 ", f" +{unseen.name} +- +- ":
+        for row in "work +2 instances +0 ", f" +{seen.name} +0 +0 .*'v': 1", f" +{unseen.name} +- +- .*'v': 0":
             assert re.search(f"^{row}", top, re.MULTILINE), top

@@ -60,12 +60,13 @@ async def test_the_page_shows_the_cluster_and_probes_are_answered(cluster: Clust
     site = app(alice, token=TOKEN)
     export_observer(bob)
     pid = await Echo.start(name="counter", node=bob)
-    bob.registry.register("prices", pid)
+    bob.registry.register("prices", pid, {"zone": "<i>"})
     bob.maps.open("sessions")["user"] = 1
     bob.entities.register("room", Echo)
     await until(lambda: alice.registry.lookup("prices"))
     page = await get(site, PAGE)
     assert page.status == 200 and page.headers["cache-control"] == "no-cache"
+    assert "{&#39;zone&#39;: &#39;&lt;i&gt;&#39;}" in page.text
     for text in (">bob@127.0.0.1</a>", "offers <b>prices</b>", "sessions", "room", "broadcast tree"):
         assert text in page.text, text
     detail = await get(site, f"{PAGE}?node={bob.name}")
