@@ -145,7 +145,9 @@ def test_a_map_opens_whole_and_removed_keys_stay_removed(history, end, heir, sta
     shop.ask("write_map", name, [], list(ledger.stored))
     shop.stop()
 
-    shop = start(heir)
+    shop = start(heir, days_ago=4)
+    assert shop.ask("tombstones", name) > 0
+    shop.ask("run_for", 4)
     block_until(lambda: shop.ask("tombstones", name) == 0, 60)
     shop.stop()
     assert start(heir).ask("read_map", name) == {}, "removed keys are back after their tombstones have expired"

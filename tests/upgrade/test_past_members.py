@@ -38,7 +38,9 @@ def test_a_key_stays_removed_a_month_after_its_writer_has_stopped(tmp_path, last
         shop.ask("write_map", "m", [], [REMOVED])
         shop.stop()
 
-        shop = start(giver, SHOP)
+        shop = start(giver, SHOP, days_ago=30)
+        assert shop.ask("tombstones", "m") == 1
+        shop.ask("run_for", 30)
         block_until(lambda: shop.ask("tombstones", "m") == 0, 60)
         shop.kill()
         shop = start(giver, SHOP)
