@@ -108,6 +108,9 @@ class Carrier(ABC):
         attempt.address, attempt.untried = reached.address, reached.untried
         return self._dialing(reached.connection, self._settings, attempt)
 
+    def note_wanted(self, name: Atom) -> None:  # noqa: B027 - only the simulator needs to know
+        """The program connects to a node by its name."""
+
     def check_address(self, name: Atom) -> None:
         """Let a dial that waits for a node begin again, if the node has another address now."""
         self._dials.check_address(name, self._lookup)

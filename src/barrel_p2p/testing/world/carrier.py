@@ -1,7 +1,7 @@
 """The carrier of a simulated node. It has neither sockets nor keys, and each host listens on another port.
 
-A node knows the ports of its contacts and of the nodes outside its cluster, as if they were in a discovery directory.
-It finds the other nodes of its cluster as a real node does, by the addresses that they state.
+A node knows the ports of its contacts, of the nodes outside its cluster, and of unknown nodes that its program joins, as
+if they were in a discovery directory. It finds all others as a real node does, by the addresses that they state.
 """
 
 from __future__ import annotations
@@ -46,6 +46,7 @@ class SimulatedCarrier(Carrier):
         self._links = links
         self._rng = rng
         self._wall_ms = wall_ms
+        self._wanted: set[Atom] = set()  # as long as the node runs
         self._port = links.ports[self._name]
         self._scheduler = SteadyScheduler(asyncio.get_running_loop())
         self.locator = Locator(replace(self._options, peers={}), {}, _resolve)
@@ -63,6 +64,9 @@ class SimulatedCarrier(Carrier):
         self._port.number = self._options.listen_port or self._port.free_number
         self._port.contacts = self._options.contact_nodes
         return host_of(self._name), self._port.number
+
+    def note_wanted(self, name: Atom) -> None:
+        self._wanted.add(name)
 
     def source_towards(self, ip: str) -> None:
         """A simulated host has no address but that in its name."""
@@ -93,10 +97,12 @@ class SimulatedCarrier(Carrier):
 
     def _is_listed(self, port: Port) -> bool:
         name = Atom(port.name)
-        if name in self._options.contact_nodes or name in self._options.peers or name in self._addresses:
+        if name in self._options.contact_nodes or name in self._options.peers:
             return True
         lease = self.locator.cluster.lease_of(name)
-        return not (lease.is_alive or lease.stated or self._links.share_contacts(self._port, port))
+        if lease.is_alive:
+            return False
+        return name in self._wanted or not (lease.stated or self._links.share_contacts(self._port, port))
 
     async def _connect_to(self, name: Atom, address: Address, way: Way) -> SimulatedConnection:
         timeout = self._options.setup_timeout_ms / 1000
