@@ -221,8 +221,18 @@ class Throttle:
     def _on_served(self, call: LimitedCall, seconds: float, quickest_s: float, now: float) -> None:
         """An answer or a probe shows that a call has left the queues within ``seconds``."""
         self._measure(call, now)
-        if self.queue and seconds < max(self._quick_s(call.timeout, now), quickest_s * JITTER):
+        if self._lacks_permits(now - seconds) and seconds < max(self._quick_s(call.timeout, now), quickest_s * JITTER):
             self._limit += 1  # It doubles in one round trip.
+
+    def _lacks_permits(self, since: float) -> bool:
+        """Whether calls wait, or a host's lowered limit has had calls rejected.
+
+        A store answers in batches, and the first answer of a batch may empty the short queue of an overload.
+        If only that answer raised the limit, it would grow by one in a round trip.
+        """
+        if self.queue:
+            return True
+        return not self._is_key and self._limit < self._first_limit and self._estimator.missed_at >= since
 
     def _quick_s(self, timeout: float, now: float) -> float:
         """An answer within this time raises the limit."""
