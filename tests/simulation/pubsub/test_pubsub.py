@@ -340,12 +340,18 @@ async def test_many_subscribers_need_no_further_connections(world):
     heard = [listen(host, "prices") for host in hosts]
     await asyncio.sleep(10)
     alice, victim = hosts[-1], hosts[3]
-    before = len(alice.node.nodes())
+    before = set(alice.node.nodes())
+    overlay = tap(world, b"hyparview")
+    note_overlay = world.links.tap
     seen = tap(world, b"prices")
+    note_prices = world.links.tap
+    world.links.tap = lambda *packet: (note_overlay(*packet), note_prices(*packet))
     await alice.run(publish, alice, range(300), 10_000)
     await world.until(lambda: all(len(got) == 300 for got in heard))
     assert len(seen) < 300 * len(hosts), "a broadcast serves many subscribers, with many messages"
-    assert len(alice.node.nodes()) <= max(before, alice.node.options.active_size)
+    # The overlay looks for neighbours and shuffles at any time, and needs connections for that.
+    of_the_overlay = {node for pair in overlay if alice.name in pair for node in pair}
+    assert set(alice.node.nodes()) <= before | of_the_overlay
 
     publishing = alice.run(publish, alice, range(300, 340), pause_s=0.05)
     await asyncio.sleep(1)
