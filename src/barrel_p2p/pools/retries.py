@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from barrel_p2p.errors import CallError, CallTimeout, Overloaded, Refused
 from barrel_p2p.pools.instance import Instance
-from barrel_p2p.process.call import Failure, NamedCall
+from barrel_p2p.process.call import Failure, NamedCall, unreached
 from barrel_p2p.process.call_advice import LONGER_TIMEOUT, crash_text
 from barrel_p2p.process.deadlines import EXPIRED
 from barrel_p2p.process.reasons import NOCONNECTION, TIMEOUT
@@ -61,7 +61,8 @@ def _no_answer(call: NamedCall, node: Atom) -> str:
 
 
 def timed_out(call: NamedCall, node: Atom) -> CallTimeout:
-    return CallTimeout(TIMEOUT, f"{_no_answer(call, node)}. {LONGER_TIMEOUT}", call=call.location())
+    advice = unreached(call.runtime, node) or LONGER_TIMEOUT
+    return CallTimeout(TIMEOUT, f"{_no_answer(call, node)}. {advice}", call=call.location())
 
 
 def held_up(call: NamedCall, node: Atom) -> CallTimeout:
