@@ -19,6 +19,7 @@ from barrel_p2p.entities.admin.cluster import commands
 from barrel_p2p.entities.admin.cluster.commands import Part, Progress
 from barrel_p2p.entities.admin.files import Place
 from barrel_p2p.entities.keys import term_of
+from barrel_p2p.support.platform.shell import is_alias
 from barrel_p2p.support.shown import printable
 from barrel_p2p.term.codec import Codec
 
@@ -89,8 +90,7 @@ def place(word: str, command: str, *, writes: bool) -> Place:
 def _is_link_to(word: str, pipe: TextIO | None) -> bool:
     """Whether a path is a name of a standard stream, such as ``/dev/stdout``."""
     try:
-        is_alias = os.path.islink(word) or word.startswith("/dev/fd/")
-        return is_alias and pipe is not None and os.path.samestat(os.stat(word), os.fstat(pipe.fileno()))
+        return is_alias(word) and pipe is not None and os.path.samestat(os.stat(word), os.fstat(pipe.fileno()))
     except (OSError, ValueError):
         return False
 

@@ -13,9 +13,9 @@ from barrel_p2p import Atom, AuthError, BarrelError, ConfigError, HandshakeError
 from barrel_p2p.cli.advice import with_commands
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.exits import FAILED, NOT_CONNECTED, OK, USAGE, Usage
-from barrel_p2p.cli.termination import Termination
 from barrel_p2p.node.config import nearest
 from barrel_p2p.support.platform.shell import quoted
+from barrel_p2p.support.platform.termination import Termination
 from barrel_p2p.support.shown import printable
 
 

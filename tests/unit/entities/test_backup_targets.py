@@ -3,6 +3,7 @@
 import asyncio
 import os
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -16,8 +17,8 @@ STRANGER = 54321  # the number of a user
 
 
 async def write(path, content=b"new", *, fails=False):
-    disk = LocalDisk(path.parent / "data")
-    async with files.writing(disk, path, lambda head: head == b"old", "this", overwrite=False) as out:
+    context = SimpleNamespace(disk=LocalDisk(path.parent / "data"), sleep=asyncio.sleep)
+    async with files.writing(context, path, lambda head: head == b"old", "this", overwrite=False) as out:
         await out.run(out.file.write, content)
         if fails:
             raise ZeroDivisionError

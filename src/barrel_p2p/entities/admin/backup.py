@@ -77,7 +77,7 @@ async def back_up(admin: StateAdmin, kind: str, target: Place, through: str | No
     is_earlier = partial(is_backup_of, kind)
 
     async def attempt(host: Atom) -> int:
-        async with files.writing(admin.context.disk, target, is_earlier, what, overwrite=overwrite) as out:
+        async with files.writing(admin.context, target, is_earlier, what, overwrite=overwrite) as out:
             return await write_kind(admin, kind, host, out, out.file, Observer())
 
     return await failover.read(admin, kind, through, attempt)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import gzip
 import io
 import shutil
@@ -16,6 +15,7 @@ from typing import IO, Any, Final, TypeVar, cast
 from barrel_p2p.disk.disk import Disk
 from barrel_p2p.disk.files import create_beside, sync_directory
 from barrel_p2p.disk.worker import Worker
+from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.admin import targets
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.support.blocks import asynccontextmanager, contextmanager
@@ -56,7 +56,7 @@ class OpenFile:
 
 @asynccontextmanager
 async def writing(
-    disk: Disk, target: Place, is_earlier: Callable[[bytes], bool], what: str, *, overwrite: bool
+    context: ServiceContext, target: Place, is_earlier: Callable[[bytes], bool], what: str, *, overwrite: bool
 ) -> AsyncIterator[OpenFile]:
     """A file gets its new content only if the block succeeds, and only this user can read it. A link stays a link.
 
@@ -64,7 +64,7 @@ async def writing(
         is_earlier: Gets the head of an existing file. Any file but an earlier backup is replaced only by ``overwrite``.
         what: What such a file is a backup of, for the error.
     """
-    with closing(disk.worker()) as worker:
+    with closing(context.disk.worker()) as worker:
         out = OpenFile(worker, target, "write")
         try:
             if isinstance(target, Path) and not await out.run(targets.is_stream, target):
@@ -76,7 +76,7 @@ async def writing(
                 yield out
                 await out.run(_put_in_place, out.file, temporary, path)
             else:
-                stream = await _open_stream(out, target) if isinstance(target, Path) else target
+                stream = await _open_stream(context, out, target) if isinstance(target, Path) else target
                 out.opened.callback(_close, stream)
                 out.file = cast("IO[bytes]", _Sequential(stream))
                 yield out
@@ -85,10 +85,10 @@ async def writing(
             await out.run(out.opened.close)
 
 
-async def _open_stream(out: OpenFile, path: Path) -> IO[bytes]:
+async def _open_stream(context: ServiceContext, out: OpenFile, path: Path) -> IO[bytes]:
     """Nothing could interrupt a worker that waits for the reader of a pipe."""
-    while (stream := await out.run(targets.open_stream, path)) is None:  # noqa: ASYNC110
-        await asyncio.sleep(READER_POLL_S)
+    while (stream := await out.run(targets.open_stream, path)) is None:
+        await context.sleep(READER_POLL_S)
     return stream
 
 

@@ -65,7 +65,7 @@ def _follow(path: Path) -> Path:
             return path
         _require_trusted(path, path.lstat())
         path = path.parent / path.readlink()
-    raise OSError(errno.ELOOP, os.strerror(errno.ELOOP))
+    raise OSError(errno.ELOOP, "Too many levels of symbolic links")
 
 
 def _require_trusted(path: Path, status: os.stat_result) -> None:

@@ -1,4 +1,4 @@
-"""Writes values into the commands that errors suggest, because people paste these into a shell."""
+"""The words of a shell: those that people pass to a command, and those that they paste from an error."""
 
 from __future__ import annotations
 
@@ -18,3 +18,8 @@ def quoted(value: object) -> str:
     if "$" in text or "`" in text:
         return "'" + text.replace("'", "''") + "'"
     return f'"{text}"'
+
+
+def is_alias(path: str) -> bool:
+    """Whether a path stands for another file. The names of open files are no links on macOS."""
+    return os.path.islink(path) or path.startswith("/dev/fd/")

@@ -1,7 +1,7 @@
 """The carrier of a simulated node. It has neither sockets nor keys, and each host listens on another port.
 
-A node knows the ports of its contacts, of the nodes outside its cluster, and of unknown nodes that its program joins, as
-if they were in a discovery directory. It finds all others as a real node does, by the addresses that they state.
+A node knows the ports of its contacts, of the nodes outside its cluster, and of unknown nodes that its program joins,
+as if they were in a discovery directory. It finds all others as a real node does, by the addresses that they state.
 """
 
 from __future__ import annotations

@@ -103,7 +103,7 @@ async def back_up(
 ) -> None:
     """``without`` names kinds and maps that are left out. After a doubt, a new file is written, and this raises."""
     what = "a cluster. To replace it, pass --overwrite"
-    async with files.writing(admin.context.disk, target, archive.is_archive, what, overwrite=overwrite) as out:
+    async with files.writing(admin.context, target, archive.is_archive, what, overwrite=overwrite) as out:
         cluster = await survey(admin, node, accepts_lone=True)
         doubts = gaps.Doubts(out.name if out.replaces else None)
         if unreached := cluster.inventories[node].unreached:
