@@ -33,6 +33,9 @@ BREAKS = (
     Break("`prune_on_peer_down`, and a node"),
     Break("a field that is a list, a set or a tuple"),
     Break("a pydantic model whose inner model"),
+    Break("an idempotent method of a pool"),
+    Break("`node.registry.register` for a pool's server"),
+    Break("a change of `vars(obj)`"),
     # Values and maps
     Break(
         "an object that isn't frozen",
