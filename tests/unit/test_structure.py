@@ -205,6 +205,12 @@ def test_no_task_comes_from_the_factory_of_the_program() -> None:
 
 
 @pytest.mark.slow
+def test_no_wait_can_swallow_a_cancellation() -> None:
+    found = found_in_the_library(r"\basyncio\.wait_for\(", but="")
+    assert not found, f"Python 3.11 returns a result that comes with the cancellation; use asyncio.timeout: {found}"
+
+
+@pytest.mark.slow
 def test_only_one_file_reads_the_annotations_of_the_program() -> None:
     pattern = r"\b(signature|from_callable|getfullargspec|get_annotations|get_type_hints)\(|\.__annotations__\b"
     of_our_own_code = ("settings.py:", "machine.py:")

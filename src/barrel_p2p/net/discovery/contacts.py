@@ -84,14 +84,16 @@ class Contacts:
             return [Contact(Atom(f"{alive}@{host}"))]
         named: list[tuple[str, tuple[str, int] | None]]
         if kind == "dns":
-            hosts = await asyncio.wait_for(resolve_host(host), RESOLVE_TIMEOUT)
+            async with asyncio.timeout(RESOLVE_TIMEOUT):
+                hosts = await resolve_host(host)
             ipv4 = [address for address in hosts if ipaddress.ip_address(address).version == 4]
             named = [(address, None) for address in ipv4 or hosts]
             if not named:
                 _report_missing(kind, host, "has no address")
         else:
             assert self._services is not None
-            records = await asyncio.wait_for(self._services.lookup(host), RESOLVE_TIMEOUT)
+            async with asyncio.timeout(RESOLVE_TIMEOUT):
+                records = await self._services.lookup(host)
             if isinstance(records, str):
                 _report_missing(kind, host, records)
                 return []

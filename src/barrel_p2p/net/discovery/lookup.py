@@ -234,7 +234,8 @@ async def _of_backend(backend: Backend, node: Atom) -> Sequence[Address] | str:
     try:
         found = backend(node)
         if inspect.isawaitable(found):
-            found = await asyncio.wait_for(found, BACKEND_TIMEOUT)
+            async with asyncio.timeout(BACKEND_TIMEOUT):
+                found = await found
         return [checked_address(node, entry) for entry in found or ()] or "does not know it"
     except TimeoutError:
         return f"gave no answer within {BACKEND_TIMEOUT:g} s"
@@ -245,7 +246,8 @@ async def _of_backend(backend: Backend, node: Atom) -> Sequence[Address] | str:
 
 async def _of_services(services: ServiceRecords, node: Atom) -> Sequence[Address] | str:
     try:
-        found = await asyncio.wait_for(services.lookup(f"{SERVICE}.{host_of(node)}"), RESOLVE_TIMEOUT)
+        async with asyncio.timeout(RESOLVE_TIMEOUT):
+            found = await services.lookup(f"{SERVICE}.{host_of(node)}")
     except TimeoutError:
         return f"gave no answer within {RESOLVE_TIMEOUT:g} s"
     except Unanswered as error:
@@ -264,7 +266,8 @@ async def resolved(host: str, resolve: Resolver) -> list[str]:
     with contextlib.suppress(ValueError):
         return [str(ipaddress.ip_address(host))]
     try:
-        return await asyncio.wait_for(resolve(host), RESOLVE_TIMEOUT)
+        async with asyncio.timeout(RESOLVE_TIMEOUT):
+            return await resolve(host)
     except (OSError, UnicodeError):  # TimeoutError is an OSError
         return []
 

@@ -103,7 +103,8 @@ class Session:
                     timeout=None,
                 )
             # As in libpq, the limit is for the login. Each round trip here takes a turn, and a busy host's are long.
-            await asyncio.wait_for(self._prepare(self._connection), limit)
+            async with asyncio.timeout(limit):
+                await self._prepare(self._connection)
         except TimeoutError:
             self._address.rotate()
             return self._give_up(f"it accepted no connection within {limit:g} s")
