@@ -172,6 +172,10 @@ async def test_the_commands_reach_the_cluster_through_its_one_contact(site):
     assert "web-" in await run(*barrel, "call", contact.name, "--service", "places", '"where"')
     assert "20 states" in await run(*barrel, "backup", contact.name, "backup.zip")
 
+    assert "add --contact-nodes" in await run(*barrel, "ping", names[1], status=3)
+    assert names[1] in await run(*barrel, "ping", names[1], "--contact-nodes", contact.name)
+    assert "20 states" in await run(*barrel, "backup", names[1], "backup.zip", "--contact-nodes", contact.name)
+    assert "needs a known port" in await run(*barrel, "doctor", names[1], "--via", names[0], status=3)
     assert "--via" in await run(*barrel, "doctor", names[1], status=3)
     port = await workers[1].do(reach.port)
     report = await run(*barrel, "doctor", names[1], "--via", contact.name)

@@ -16,17 +16,20 @@ from barrel_p2p import Atom, AuthError, HandshakeError, Node, NotConnected
 from barrel_p2p.auth.keys import KeyStore
 from barrel_p2p.cli import logs
 from barrel_p2p.cli.arguments import Parser, given
+from barrel_p2p.cli.exits import Usage
 from barrel_p2p.cli.identity import alive_name, home, own_host, runs_with_first_key, seat
+from barrel_p2p.cli.stated_address import stated_address
 from barrel_p2p.distribution.connect.establish import LAST_WORDS_SECONDS
+from barrel_p2p.net.discovery.contacts import Contacts
 from barrel_p2p.net.discovery.lookup import NAME, Answer, Discovery, Source
 from barrel_p2p.node.config import Given, check_options
-from barrel_p2p.options import Options
+from barrel_p2p.options import Address, Options
 from barrel_p2p.term.node_name import file_name_of, host_of, validate_node_name
 
 #: Options that a file or a variable sets for the user's node. They don't hold for the temporary one.
 _OF_THE_NODE = frozenset({
     "name", "app", "data_dir", "listen_host", "published", "log_level", "json_logs", "observable", "ready_file",
-    "slots", "max_unauthenticated", "advertise_port", "contact_nodes",  # with contacts it would join the cluster
+    "slots", "max_unauthenticated", "advertise_port", "contact_nodes",
 })  # fmt: skip
 _NO_ARGUMENTS = frozenset({
     "listen_host", "listen_port", "advertise_port", "published", "max_share_bytes", "max_unauthenticated",
@@ -38,11 +41,12 @@ _IN_HELP = frozenset({
     "proto_dist", "cookie", "cookie_file", "cluster_secret", "cluster_secret_file", "peers", "discovery_dir", "dns_srv",
     "epmd_port", "start_epmd", "data_dir", "trust_mode", "cookie_only_nodes", "auth_timestamp_window_ms",
     "auth_handshake_timeout_ms", "setup_timeout_ms", "max_message", "none_atom", "log_level",
-    "tls_cert_file", "tls_key_file", "tls_ca_file", "tls_server_name",
+    "tls_cert_file", "tls_key_file", "tls_ca_file", "tls_server_name", "contact_nodes",
 })  # fmt: skip
 _TEXTS = dict.fromkeys(_ARGUMENTS - _IN_HELP, argparse.SUPPRESS) | {
     "data_dir": "Use the key and the pins of the node that owns this directory. The node must be stopped. "
     "Default: a key of this command, in ~/.local/share/barrel-p2p.",
+    "contact_nodes": "Ask these nodes where NODE listens, if it isn't at the usual port.",
     "log_level": "Show log lines of this command's own node. Default: none.",
 }
 
@@ -59,6 +63,10 @@ def add_options(parser: Parser, *, without: frozenset[str] = frozenset()) -> Non
     """Add the options that say how to connect."""
     parser.add_argument("--as", dest="own_name", metavar="NAME", help="connect under this name")
     parser.add_settings((_ARGUMENTS - without).__contains__, **_TEXTS)
+
+
+class WrongGuess(NotConnected):
+    """No place of discovery knows the port of the target, and it isn't at the usual one."""
 
 
 class Client(Struct):
@@ -129,7 +137,10 @@ class Client(Struct):
         if failure is None:
             raise NotConnected(f"nobody knows where {self.target} listens: {said}", "unknown_address")
         why = str(failure).removeprefix(f"no connection to {self.target}: ")
-        raise NotConnected(f"no connection to {self.target}: {why} ({said})", failure.reason, failure.code)
+        text = f"no connection to {self.target}: {why} ({said})"
+        if self.has_guessed and self.stated is None:
+            raise WrongGuess(f"{text}. For a node on a free port, add --contact-nodes", failure.reason, failure.code)
+        raise NotConnected(text, failure.reason, failure.code)
 
 
 @contextlib.asynccontextmanager
@@ -137,18 +148,61 @@ async def client(arguments: argparse.Namespace, *, connects: bool = True, joins:
     """Run a temporary node for the length of the block.
 
     Args:
-        connects: Connect to the target first, as ``Client.connect`` does.
+        connects: Connect to the target first. If its port is unknown, the contacts are asked for it.
         joins: The node will join the cluster, so it finds other nodes by itself, and they can connect to it.
 
     Raises:
         Usage, ConfigError: An argument or option can't be used.
     """
+    async with contextlib.AsyncExitStack() as stack:
+        try:
+            visitor = await stack.enter_async_context(_visit(arguments, connects=connects, joins=joins))
+        except WrongGuess:  # The guess comes first, so that a node at the usual port needs no living contact.
+            stated = await _ask_contacts(arguments)
+            if stated is None:
+                raise
+            visitor = await stack.enter_async_context(_visit(arguments, connects=True, joins=joins, stated=stated))
+        yield visitor
+
+
+async def ask_member(arguments: argparse.Namespace, member: str, address: Address | None = None) -> Answer:
+    """Ask a member where the target listens. ``address`` is that of the member, if a service record has told it."""
+    target = validate_node_name(arguments.node)
+    of_member = argparse.Namespace(**vars(arguments) | {"node": member})
+    async with _visit(of_member, connects=False, joins=True) as command:
+        if command.options.over_tcp:
+            raise Usage("--via needs the carrier barrel_p2p: over TCP, epmd knows the ports")
+        await (command.connect() if address is None else command.dial(address))
+        return await stated_address(command.node, command.target, target)
+
+
+async def _ask_contacts(arguments: argparse.Namespace) -> Answer | None:
+    """Return what the first contact that answers says about the target, or None if there is no other contact."""
+    entry = given(arguments).get("contact_nodes")
+    if entry is None:
+        return None
+    failure = None
+    for contact in await Contacts(entry.value).find():
+        if contact.name == arguments.node:
+            continue
+        try:
+            return await ask_member(arguments, contact.name, contact.address)
+        except NotConnected as error:
+            failure = Answer(f"the contact {contact.name}", f"can't be asked: {error}")
+    return failure
+
+
+@contextlib.asynccontextmanager
+async def _visit(
+    arguments: argparse.Namespace, *, connects: bool, joins: bool, stated: Answer | None = None
+) -> AsyncIterator[Client]:
     target = validate_node_name(arguments.node)
     everything = given(arguments)
     found = {
         name: entry for name, entry in everything.items() if name not in _OF_THE_NODE or entry.source.startswith("--")
     }
     options = check_options(found)
+    found.pop("contact_nodes", None)  # With contacts it would join the cluster.
     if "log_level" in found:
         logs.set_up(found["log_level"].value)
     else:
@@ -167,7 +221,7 @@ async def client(arguments: argparse.Namespace, *, connects: bool = True, joins:
         async with node:
             if given_dir is None and node._kernel.carrier.keys is not None:
                 node.keys._trust.vouches_for = partial(_runs_here, target, everything.get("data_dir"))
-            visitor = Client(node, target, options, given_dir)
+            visitor = Client(node, target, options, given_dir, stated)
             if connects:
                 await visitor.connect()
             yield visitor

@@ -11,11 +11,11 @@ from barrel_p2p.auth.fingerprint import fingerprint
 from barrel_p2p.cli.advice import Advice, advise, with_commands
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.checklist import Checklist
-from barrel_p2p.cli.client import Client, client, client_parser
+from barrel_p2p.cli.client import Client, WrongGuess, ask_member, client, client_parser
 from barrel_p2p.cli.exits import NOT_CONNECTED, OK
-from barrel_p2p.cli.stated_address import ask_member
 from barrel_p2p.distribution.flags import DEFAULT, MANDATORY, Flags, explain
 from barrel_p2p.net.discovery.epmd import Epmd
+from barrel_p2p.net.discovery.lookup import Answer
 from barrel_p2p.options import DEFAULT_COOKIE
 from barrel_p2p.support.platform.shell import quoted
 from barrel_p2p.term.node_name import have_same_form, host_of
@@ -54,7 +54,7 @@ def parser(name: str) -> Parser:
 
 
 async def run(arguments: argparse.Namespace) -> int:
-    stated = None if arguments.via is None else await ask_member(arguments)
+    stated = None if arguments.via is None else await _ask_via(arguments)
     try:
         async with client(arguments, connects=False) as visitor:
             visitor.stated = stated
@@ -66,6 +66,13 @@ async def run(arguments: argparse.Namespace) -> int:
         steps.failed("epmd", str(error).partition(": start one")[0], advise("no_own_epmd", over_tcp=True))
         steps.close()
         return NOT_CONNECTED
+
+
+async def _ask_via(arguments: argparse.Namespace) -> Answer:
+    try:
+        return await ask_member(arguments, arguments.via)
+    except WrongGuess as error:
+        return Answer(f"the member {arguments.via}", f"can't be asked, because --via needs a known port: {error}")
 
 
 class Examination:
@@ -130,7 +137,12 @@ class Examination:
     async def _no_transport(self, error: NotConnected, *, last: bool) -> None:
         host, port = self.address
         notes = []
-        if self.visitor.has_guessed:
+        stated = self.visitor.stated
+        if stated is not None and self.visitor.has_guessed:
+            notes.append(f"The port {port} is a guess, because {stated.place} has told none. Check both names.")
+        elif stated is not None and self.address in stated.addresses:
+            notes.append("The node has stated this port. If it has the option advertise_port, check that.")
+        elif self.visitor.has_guessed:
             notes.append(
                 f"The port {port} is a guess: no place of discovery lists {self.target}, only its address is known. "
                 "Add --via with a member of its cluster. Or run this command in the directory where the node was "

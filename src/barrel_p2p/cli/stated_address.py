@@ -1,32 +1,23 @@
-"""``barrel doctor NODE --via MEMBER``: ask a member of the cluster where a node says that it listens."""
+"""Asks a member of a cluster where a node says that it listens."""
 
 from __future__ import annotations
 
-import argparse
-
-from barrel_p2p.cli.client import client
-from barrel_p2p.cli.exits import Usage
+from barrel_p2p import Atom, Node
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.net.discovery.dns import resolve_host
 from barrel_p2p.net.discovery.locator import Lease
 from barrel_p2p.net.discovery.lookup import Answer, resolved
 from barrel_p2p.node.node import PING_S
 from barrel_p2p.replication.service import Replication
-from barrel_p2p.term.node_name import host_of, validate_node_name
+from barrel_p2p.term.node_name import host_of
 
 
-async def ask_member(arguments: argparse.Namespace) -> Answer:
-    """Join the member's cluster for a moment, because each node of a cluster gets the addresses of all."""
-    target = validate_node_name(arguments.node)
-    of_member = argparse.Namespace(**vars(arguments) | {"node": arguments.via})
-    async with client(of_member, connects=False, joins=True) as command:
-        if command.options.over_tcp:
-            raise Usage("--via needs the carrier barrel_p2p: over TCP, epmd knows the ports")
-        await command.connect()
-        await command.node.join(command.target)
-        await command.node._service(Replication).compared(PING_S)
-        lease = command.node._service(Membership).addresses.lease_of(target)
-    return await _answer(f"the member {command.target}", host_of(target), lease)
+async def stated_address(node: Node, member: Atom, target: Atom) -> Answer:
+    """Join the cluster of a connected member, because each node of a cluster gets the addresses of all."""
+    await node.join(member)
+    await node._service(Replication).compared(PING_S)
+    lease = node._service(Membership).addresses.lease_of(target)
+    return await _answer(f"the member {member}", host_of(target), lease)
 
 
 async def _answer(place: str, host: str, lease: Lease) -> Answer:
