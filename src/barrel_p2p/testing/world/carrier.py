@@ -102,7 +102,9 @@ class SimulatedCarrier(Carrier):
         lease = self.locator.cluster.lease_of(name)
         if lease.is_alive:
             return False
-        return name in self._wanted or not (lease.stated or self._links.share_contacts(self._port, port))
+        if name in self._wanted and port.listener is not None:
+            return True
+        return not (lease.stated or self._links.share_contacts(self._port, port))
 
     async def _connect_to(self, name: Atom, address: Address, way: Way) -> SimulatedConnection:
         timeout = self._options.setup_timeout_ms / 1000
