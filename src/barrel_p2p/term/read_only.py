@@ -15,6 +15,7 @@ from enum import Enum
 from functools import cached_property, lru_cache, partial
 from importlib import import_module
 from itertools import chain
+from operator import is_
 from typing import Any, ClassVar, Final, NoReturn
 from uuid import UUID
 
@@ -37,7 +38,8 @@ class _ReadOnly:
     def _refuse(self, *_: Any, **__: Any) -> NoReturn:
         raise TypeError(
             "a value of a replicated map is read-only, because a change inside it would reach no other node. "
-            f"Assign to its key, as in `{self._example}`. Or change `value = m[key].copy()`, and set `m[key] = value`"
+            f"Assign to its key, as in `{self._example}`. Or change `value = m[key].copy()`, and set `m[key] = value`. "
+            "In a frozen object, change a copy of the field, and write `m[key] = replace(m[key], field=copy)`"
         )
 
     def copy(self) -> Any:
@@ -61,9 +63,14 @@ class ReadOnlyList(_ReadOnly, list[Any]):
     _example = "m[key] += [item]"
 
     __setitem__ = __delitem__ = _ReadOnly._refuse
-    append = clear = extend = insert = pop = remove = reverse = sort = _ReadOnly._refuse
+    append = clear = extend = insert = pop = remove = reverse = _ReadOnly._refuse
     __iadd__ = _on_copy(list.__iadd__)
     __imul__ = _on_copy(list.__imul__)
+
+    def sort(self, **how: Any) -> None:
+        """``replace`` gives this list to a ``__post_init__``, which may have sorted it before."""
+        if not all(map(is_, self, sorted(self, **how))):
+            self._refuse()
 
 
 class ReadOnlyDict(_ReadOnly, dict[Any, Any]):

@@ -215,6 +215,15 @@ def test_a_setdefault_that_changes_nothing_is_allowed(m):
         m["limits"].setdefault("rate", 1)
 
 
+@with_map
+def test_a_sort_that_changes_nothing_is_allowed(m):
+    m["ports"] = [80, 443]
+    m["ports"].sort()
+    with pytest.raises(TypeError, match="read-only"):
+        m["ports"].sort(reverse=True)
+    assert m["ports"] == [80, 443]
+
+
 YAML = """
 from barrel_p2p.term.read_only import read_only
 value = {"list": [1, {"set": {2}}]}

@@ -151,7 +151,7 @@ class Basket:
 
 
 CHANGES = {
-    list: "v.append(1); v.clear(); v.extend([1]); v.insert(0, 1); v.pop(); v.remove(1); v.reverse(); v.sort(); "
+    list: "v.append(1); v.clear(); v.extend([1]); v.insert(0, 1); v.pop(); v.remove(1); v.reverse(); "
     "v[:] = []; del v[:]",
     dict: "v.clear(); v.pop(1); v.popitem(); v.setdefault(-1); v.update(a=1); v[1] = 1; del v[1]",
     set: "v.add(1); v.clear(); v.discard(1); v.pop(); v.remove(1); v.update([1]); v.difference_update([1]); "
