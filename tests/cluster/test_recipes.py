@@ -132,8 +132,9 @@ async def test_a_worker_hosts_carts_and_a_handler_calls_them() -> None:
         assert await handler["add_to_cart"]("ann", "jam") == 200
 
 
+@pytest.mark.parametrize("fault", [lambda host: host.kill(), lambda host: host.freeze(600)], ids=["kill", "freeze"])
 @story
-async def test_a_killed_canary_fails_no_request(world) -> None:
+async def test_a_lost_canary_fails_no_request(world, fault) -> None:
     interface = await run(block("how-to/serve-a-model.md", "class Embedder"))
 
     class Worker(interface["Embedder"]):
@@ -150,7 +151,7 @@ async def test_a_killed_canary_fails_no_request(world) -> None:
     given = {"Embedder": interface["Embedder"], "random": random, "suppress": suppress, "CANARY_SHARE": 1}
     embed = (await run(block("how-to/serve-a-model.md", "CANARY_SHARE"), node=front.node, **given))["embed"]
     assert await front.run(embed, "tea") == [2.0]
-    canary.kill()
+    fault(canary)
     for _ in range(10):
         assert await front.run(embed, "tea") == [1.0]
         await asyncio.sleep(2)
