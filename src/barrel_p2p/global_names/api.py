@@ -209,6 +209,9 @@ class Global:
         Callers with the same requester share the lock, but with ``self_pid()`` the tasks of the process take turns. A
         task that starts inside a block, and names the same requester, shares that block's turn. Blocks may nest, and
         the last one to end frees the lock.
+
+        Raises:
+            LockLost: This node is a client, and no member holds the lock any more. The block is cancelled first.
         """
         if callable(nodes) and not isinstance(nodes, Iterable):
             advice = "call it inside `async with node.global_.trans(lock):`"

@@ -2,11 +2,15 @@
 
 Each rival asks the node of a member's lock. But no rival asks a client, so only the members know of its locks. Without
 this module, a rolling update would replace all of them, and the next rival would get the lock too.
+
+A member frees the lock when it loses its connection to the client. Once no member holds the lock, it is lost, because a
+rival may have it.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Hashable
 from contextvars import Context
 
@@ -18,16 +22,21 @@ from barrel_p2p.membership.peer import PeerChanged, State
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.current import current
 from barrel_p2p.support.backoff import Backoff
+from barrel_p2p.support.shown import Shown
 from barrel_p2p.support.tables import remove_inner
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid
+
+log = logging.getLogger("barrel_p2p.global")
 
 
 class _Held(Struct, frozen=True):
     lock: LockId
     nodes: set[Atom]  # that may have the lock, and must hear of its end
     as_holder: Context  # The nodes take the process that asks for the holder.
+    holders: set[Atom]  # the members that have granted it, until each loses its connection
+    on_loss: list[Callable[[], None]] = field(default_factory=list)
     setting: dict[Atom, asyncio.Task[None]] = field(default_factory=dict)  # until the member grants it, or is lost
 
 
@@ -59,7 +68,12 @@ class ClientLocks:
         if self._context.is_client:
             as_holder = Context()
             as_holder.run(current.set, current.get())
-            self._held.setdefault(pid, {}).setdefault(term_key(lock), _Held(lock, nodes, as_holder))
+            holders = {node for node in nodes if self._table[node].is_connected}
+            self._held.setdefault(pid, {}).setdefault(term_key(lock), _Held(lock, nodes, as_holder, holders))
+
+    def on_loss(self, pid: Pid, key: Hashable, callback: Callable[[], None]) -> None:
+        if (held := self._held.get(pid, {}).get(key)) is not None:
+            held.on_loss.append(callback)
 
     def remove(self, pid: Pid, key: Hashable) -> None:
         held = self._held.get(pid, {}).get(key)
@@ -72,11 +86,29 @@ class ClientLocks:
     def _peer_changed(self, change: PeerChanged) -> None:
         """A member frees the lock when it loses its connection to this client, so a new connection counts too."""
         before, after = change.before, change.after
+        if before.is_connected and not (after.is_connected and before.creation == after.creation):
+            self._lose_holder(change.node)
         has_connected = after.is_connected and not (before.is_connected and before.creation == after.creation)
         if after.is_member and (change.has_arrived or has_connected):
             for locks in self._held.values():
                 for held in locks.values():
                     self._extend(held, change.node)
+
+    def _lose_holder(self, member: Atom) -> None:
+        for pid, locks in list(self._held.items()):
+            for key, held in list(locks.items()):
+                if held.holders == {member}:
+                    self._lose(pid, key, held)
+                held.holders.discard(member)
+
+    def _lose(self, pid: Pid, key: Hashable, held: _Held) -> None:
+        """A block hears of the loss. A lock of ``set_lock`` has nobody to tell, so it is set again where it can be."""
+        if held.on_loss:
+            self.remove(pid, key)
+        elif not self._context.runtime.has_stopped:
+            log.warning("no member holds the lock %s of %s any more, so another node may get it", Shown(held.lock), pid)
+        for callback in held.on_loss:
+            callback()
 
     def _extend(self, held: _Held, member: Atom) -> None:
         held.nodes.difference_update([node for node in held.nodes if self._is_forgotten(node)])
@@ -92,9 +124,11 @@ class ClientLocks:
 
     async def _set(self, held: _Held, member: Atom) -> None:
         pause = 0.0
-        while self._needs_retry(member, await self._ask(held.lock, member)):
+        while self._needs_retry(member, is_set := await self._ask(held.lock, member)):
             pause = self._retry.after(pause)
             await self._context.sleep(self._context.rng.uniform(0, pause))
+        if is_set:
+            held.holders.add(member)
         del held.setting[member]
 
     def _needs_retry(self, member: Atom, is_set: bool | None) -> bool:

@@ -14,13 +14,16 @@ import asyncio
 from collections.abc import Callable, Hashable
 from contextlib import AbstractAsyncContextManager
 from contextvars import ContextVar
-from typing import Final
+from math import inf
+from typing import Any, Final
 
 from msgspec import Struct, field
 
+from barrel_p2p.errors import LockLost
 from barrel_p2p.global_names.user_locks import UserLocks, check_lock
 from barrel_p2p.global_names.wire import LockId
 from barrel_p2p.process.requests import Request
+from barrel_p2p.support.shown import shown
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid
 
@@ -34,7 +37,15 @@ class _Claim(Struct):
     setting: asyncio.Lock = field(default_factory=asyncio.Lock)
     blocks: int = 0
     sharers: int = 0  # the blocks of the present turn
+    limits: list[asyncio.Timeout] = field(default_factory=list)  # Each ends a running block by expiring.
+    is_lost: bool = False  # in the present turn
     nodes: set[Atom] | None = field(default_factory=set)  # that the present turn has locked; None stands for all
+
+    def lose(self) -> None:
+        self.is_lost = True
+        for limit in self.limits:
+            if limit.when() is None:
+                limit.reschedule(-inf)
 
     def covers(self, nodes: list[Atom] | None) -> bool:
         return self.nodes is None or (nodes is not None and self.nodes.issuperset(nodes))
@@ -49,6 +60,7 @@ class _Block(Struct, eq=False):
     task: asyncio.Task[object] | None
     awaits_turn: bool
     is_open: bool = True
+    limit: asyncio.Timeout | None = None
 
     def encloses(self, pid: Pid, lock: LockId) -> bool:
         """Another requester waits, as in OTP. But the block's own task would wait for itself."""
@@ -100,6 +112,7 @@ class Turns:
             if not claim.covers(nodes):
                 await self.locks.acquire(claim.lock, nodes, None)
                 claim.add(nodes)
+                self.locks.on_loss(claim.pid, claim.lock, claim.lose)
                 return
         await self.locks.acquire(claim.lock, nodes, None)  # The lock may have ended with a connection.
 
@@ -117,6 +130,7 @@ class Turns:
         return {} if claim.sharers else self._end_turn(claim)
 
     def _end_turn(self, claim: _Claim) -> dict[Atom, Request]:
+        claim.is_lost = False
         if claim.turn.locked():
             claim.turn.release()
         nodes, claim.nodes = claim.nodes, set()
@@ -144,12 +158,25 @@ class Transaction(Struct, frozen=True):
             self.turns.leave(block)
             raise
         self.blocks.append(block)
+        if self.turns.locks.can_be_lost:
+            block.limit = await asyncio.timeout(None).__aenter__()
+            block.claim.limits.append(block.limit)
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, *details: Any) -> None:
         # An exit stack may end a block in another task than the one that began it.
         own = [block for block in self.blocks if block.task is asyncio.current_task()]
         block = (own or self.blocks)[-1]
         self.blocks.remove(block)
+        is_lost = block.claim.is_lost
         requests = self.turns.leave(block)
-        if kind is None or issubclass(kind, Exception):  # A cancelled task must not wait for a silent node.
+        is_cancelled = kind is not None and not issubclass(kind, Exception)
+        if block.limit is not None:
+            block.claim.limits.remove(block.limit)
+            try:
+                await block.limit.__aexit__(kind, *details)  # It doesn't wait.
+            except TimeoutError:  # The loss alone has cancelled the block.
+                is_cancelled = False
+        if is_lost and not is_cancelled:
+            raise LockLost(f"no member holds the lock of {shown(self.lock[0])} any more, so another node may have it")
+        if not is_cancelled:  # A cancelled task must not wait for a silent node.
             await self.turns.locks.wait(requests)

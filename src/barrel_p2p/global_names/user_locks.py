@@ -41,12 +41,17 @@ class UserLocks:
         self._context = context
         self._membership = membership
         self._joining = joining
+        self.can_be_lost: Final = context.is_client  # Each rival asks the node of a member's lock.
         self._held: dict[Pid, dict[Hashable, set[Atom]]] = {}  # the nodes of each lock, because members come and go
         self._contacts = Contacts(context, membership, joining)
         self._of_client = ClientLocks(context, membership, self._ask_one, RETRY)
 
     async def stop(self) -> None:
         await self._contacts.stop()
+
+    def on_loss(self, pid: Pid, lock: LockId, callback: Callable[[], None]) -> None:
+        """Call back once no member holds a lock that this client has taken in the whole cluster."""
+        self._of_client.on_loss(pid, term_key(lock), callback)
 
     def obstacles(self) -> list[str]:
         """For the text of a timeout."""

@@ -9,6 +9,7 @@ from barrel_p2p import Atom, CallTimeout, ConfigError, EncodeError, exit, self_p
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.testing.world import World
 from harness.internals import kernel_of
+from harness.logs import warnings_of
 from harness.samples import seeds
 from harness.stories import story
 
@@ -309,9 +310,16 @@ async def test_a_client_sets_its_lock_on_a_distant_member_that_restarts_before_i
 async def test_a_client_sets_its_lock_again_when_its_only_member_returns(world):
     member = await world.start("member")
     client = await world.client(contact_nodes=[member.name])
-    holder = await holder_on(client)
+
+    async def hold():  # Unlike the block of `trans`, it can't be told of a loss.
+        await client.node.global_.set_lock(("printer", self_pid()))
+        await asyncio.Future()
+
+    holder = await client.run(spawn, hold)
+    await asyncio.sleep(1)
     await member.restart()
     await asyncio.sleep(3)
+    assert warnings_of(world, "no member holds the lock")
     assert not await is_free(member)
     await client.run(exit, holder, "kill")
     await member.restart()
