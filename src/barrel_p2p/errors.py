@@ -67,7 +67,7 @@ class NameTaken(BarrelError):
 
 
 class NotSynced(BarrelError):
-    """``setdefault`` can't tell whether a key is missing, because the map has not caught up. Nothing was set."""
+    """A read has missed this key, but the map has not caught up, so another node may have it. Nothing was set."""
 
 
 class MapClosed(BarrelError):
@@ -78,7 +78,7 @@ class MapClosed(BarrelError):
 
 
 class LockLost(BarrelError):
-    """The node has lost a lock of ``node.election.lock``, or has stopped. The block may have run in part or in full.
+    """The node has lost a lock of ``election.lock`` or ``global_.trans``. The block may have run in part or in full.
 
     Another node may have the lock now. Take the lock again if the work is safe to retry.
     """

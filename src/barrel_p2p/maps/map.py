@@ -43,6 +43,7 @@ from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.process.time_slice import cooperative
 from barrel_p2p.process.watch import Watch
+from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.entry import BUCKET_SHIFT, Entry
 from barrel_p2p.replication.expiry import ExpiringState
 from barrel_p2p.replication.map_state import MapState, Remove
@@ -70,6 +71,7 @@ _FIXED: Final = frozenset({int, str, bytes, Atom, float, bool, type(None), Pid, 
 
 _AS_HELD: Final = SHARED - {ReadOnlyList}
 _MISSING: Final = object()
+MAX_MISSED: Final = 1000  # Beyond so many, each missing key counts as missed.
 
 Default = TypeVar("Default")
 
@@ -142,6 +144,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         self._waits: dict[asyncio.Timeout, None] = {}
         self._inherited: list[Entry] = []
         self._has_caught_up = False
+        self._missed: set[Hashable] = set()  # the keys that reads have missed, until the map has caught up
         self._trusts_file = file is not None and not file.is_behind  # So a device can start offline.
         self._context = context
         self._unsent: dict[Hashable, Entry] = {}  # written, and not broadcast yet
@@ -212,6 +215,11 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         return False
 
     def _check_miss(self, key: object) -> None:
+        if not self._has_caught_up and len(self._missed) < MAX_MISSED:
+            self._missed.add(self._index(key))
+        self._refuse_twin(key)
+
+    def _refuse_twin(self, key: object) -> None:
         """An ``Atom`` equals its text in Python, but is another key here. The index of an ``Atom`` is itself."""
         if type(key) is str:
             equal = self._view.get(key)
@@ -227,7 +235,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
 
     def _check_twin(self, key: object) -> None:
         if isinstance(key, str) and self._index(key) not in self._view:
-            self._check_miss(key)
+            self._refuse_twin(key)
 
     def _index(self, key: Any) -> Hashable:
         """Only keys with lists in them have a former form."""
@@ -285,12 +293,24 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             TypeError: The value has an object that isn't frozen.
             StoreError: The disk didn't take the write.
             MapClosed: The map is closed.
+            NotSynced: A read has missed this key, but the map has not caught up, so another node may have it.
             RuntimeError: The validator itself writes to the map.
         """
+        if self._missed:
+            self._check_write_after_miss(key)
         if key.__class__ in _FIXED and value.__class__ in _FIXED:
             self._commit(self._state.prepare_put(key, value, self._begin_write()))
         else:
             self._put(key if key.__class__ in _FIXED else self._copy(key), self._copy_to_write(key, value))
+
+    def _check_write_after_miss(self, key: Key) -> None:
+        index = self._index(key)
+        was_missed = index in self._missed or len(self._missed) >= MAX_MISSED
+        if was_missed and index not in self._view and not (self._trusts_file or self._syncing.is_alone(self.name)):
+            raise NotSynced(
+                f"the map {self.name} has not caught up, so {shown(key)} may only seem missing, and this write could "
+                "overwrite the value of another node. Open the map with aopen, or call `await m.synced()` first"
+            )
 
     def _copy_to_write(self, key: Key, value: Any) -> Any:
         if value.__class__ in _FIXED:
@@ -310,11 +330,6 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             NotSynced: The key is missing here, but the map has not caught up, so another node may have it.
         """
         if key not in self:
-            if not (self._has_caught_up or self._trusts_file or self._syncing.is_alone(self.name)):
-                raise NotSynced(
-                    f"the map {self.name} has not caught up, so setdefault could overwrite the value of another node. "
-                    "Call `await m.synced()` first"
-                )
             self[key] = default
         return self[key]
 
@@ -536,8 +551,12 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             MapClosed: The map is closed, or is closed meanwhile.
             NotConnected: All contacts refuse this node, or a node does whose entries nobody else has.
         """
-        await self._while_open(self._syncing.catch_up, self.name, self._replica)
+        await self._catch_up(self._syncing.catch_up)
+
+    async def _catch_up(self, how: Callable[[Atom, ReplicaDriver], Awaitable[None]]) -> None:
+        await self._while_open(how, self.name, self._replica)
         self._has_caught_up = True
+        self._missed.clear()
         if self._file is not None:
             self._file.note_caught_up()
 

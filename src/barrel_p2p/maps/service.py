@@ -121,6 +121,7 @@ class MapsService(NodeService):
         self.opened: dict[Atom, tuple[ReplicatedMap, MapOptions]] = {}
         self._opening: dict[Atom, tuple[Generator[None, None, None], MapOptions]] = {}  # with their remaining steps
         self._catching_up: dict[Atom, asyncio.Task[None]] = {}
+        self._insisting: dict[Atom, asyncio.Task[None]] = {}  # after those have given up, until the map is closed
         self._awaited_until: dict[Atom, float] = {}  # by ``aopen``
         self._awaited: dict[Atom, None] = {}  # the maps that keep the node from being ready
         self._prunings: dict[Atom, Pruning] = {}
@@ -266,6 +267,7 @@ class MapsService(NodeService):
         self._has_closed_a_map = True
         shared = self._sharing.shared[name]
         self._catching_up.pop(name).cancel()
+        self._stop_insisting(name)
         del self._awaited_until[name]
         self._stop_awaiting(name)
         self._overflowed.discard(name)
@@ -303,6 +305,7 @@ class MapsService(NodeService):
     # --- readiness ----------------------------------------------------------------------------------------------------
 
     def _start_catch_up(self, opened: ReplicatedMap) -> None:
+        self._stop_insisting(opened.name)
         task = start_task(self._catch_up(opened), self._context.runtime.loop, context=Context())
         self._catching_up[opened.name] = task
         self._awaited_until[opened.name] = self._context.now() + AOPEN_S
@@ -334,7 +337,12 @@ class MapsService(NodeService):
         except (TimeoutError, NotConnected) as error:
             why = str(error) or f"it has not caught up within {CATCH_UP_S:g} s"
             log.warning("%s goes on although the map %s may still lack entries: %s", self._context.name, name, why)
+            self._insisting[name] = start_task(opened._catch_up(self.syncing.insist))
         self._stop_awaiting(name)
+
+    def _stop_insisting(self, name: Atom) -> None:
+        if name in self._insisting:
+            self._insisting.pop(name).cancel()
 
     def _stop_awaiting(self, name: Atom) -> None:
         self._awaited.pop(name, None)
@@ -383,7 +391,7 @@ class MapsService(NodeService):
         if isinstance(what, Left):
             self._awaited.clear()
             self._context.runtime.may_be_ready.set()
-            for task in self._catching_up.values():
+            for task in (*self._catching_up.values(), *self._insisting.values()):
                 task.cancel()
 
     def share_type(self, name: Atom, replica: ReplicaDriver) -> None:
@@ -401,7 +409,7 @@ class MapsService(NodeService):
 
     async def stop(self) -> None:
         try:
-            await cancel_and_wait(*self._catching_up.values())
+            await cancel_and_wait(*self._catching_up.values(), *self._insisting.values())
             await self._erlang_copies.stop()
             await self.drain(LAST_WRITES_S)
         finally:

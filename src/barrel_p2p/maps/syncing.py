@@ -29,7 +29,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from enum import Enum, auto
 from typing import Final
 from weakref import WeakSet
@@ -54,6 +54,7 @@ from barrel_p2p.term.types import Atom
 log = logging.getLogger("barrel_p2p.maps")
 
 RETRY: Final = Backoff(0.25, 4.0)  # after all remaining holders have failed
+REFUSED_RETRY_S: Final = 4.0  # Only an operator can end a refusal, so there is no hurry.
 
 
 class _Step(Enum):
@@ -124,6 +125,13 @@ class Syncing:
                 case _Step.DONE:
                     self._finish(progress)
                     return
+
+    async def insist(self, name: Atom, replica: ReplicaDriver) -> None:
+        """Catch up, and outlast a refusal of this node, which the log reports."""
+        while True:
+            with suppress(NotConnected):
+                return await self.catch_up(name, replica)
+            await self._kernel.sleep(REFUSED_RETRY_S)
 
     def _next_step(self, progress: _Progress) -> tuple[_Step, list[Atom]]:
         """The step, and the missing sources that it is about."""

@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterable, Mapping
-from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Generic
+from typing import TYPE_CHECKING, Any, Generic
 
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.errors import NotConnected
 from barrel_p2p.maps.syncing import Syncing
 from barrel_p2p.process.watch import Feed, Nothing, Watch, Watches
 from barrel_p2p.replication.driver import ReplicaDriver
@@ -34,7 +32,6 @@ else:
     Key = TypeVar("Key")
     Value = TypeVar("Value")
 
-REFUSED_RETRY_S: Final = 4.0  # Only an operator can end a refusal, so there is no hurry.
 
 Copy = Callable[[Any], Any]
 Read = Callable[[Entry], Any]
@@ -93,8 +90,9 @@ class MapWatches:
                 feed.note(entry.index, change)
 
     def end(self) -> None:
-        self._of_keys.end()
-        self._of_all.end()
+        """Call this while the map can still be read."""
+        self._of_keys.finish()
+        self._of_all.finish()
         if self._catching_up is not None:
             self._catching_up.cancel()
 
@@ -103,17 +101,11 @@ class MapWatches:
         if self._replica in self._syncing.caught_up_with_peers:
             return None
         if self._catching_up is None or self._catching_up.done():
-            self._catching_up = start_task(self._catch_up(), self._context.runtime.loop, context=Context())
+            self._catching_up = start_task(
+                self._syncing.insist(self._name, self._replica), self._context.runtime.loop, context=Context()
+            )
             self._catching_up.add_done_callback(self._of_keys.wake)
         return self._catching_up
-
-    async def _catch_up(self) -> None:
-        """A watch outlasts a refusal of its node, which the log reports."""
-        while self._of_keys.by_key:
-            with suppress(NotConnected):
-                await self._syncing.catch_up(self._name, self._replica)
-                return
-            await self._context.sleep(REFUSED_RETRY_S)
 
 
 class _KeyFeed(Feed[Any]):
@@ -125,6 +117,14 @@ class _KeyFeed(Feed[Any]):
         self._read = read
         self._catching_up = catching_up
         self._last_write: tuple[Atom | None, int] | Nothing | None = Nothing.NEW
+
+    def finish(self) -> None:
+        entry, is_unknown = self._find(), self._catching_up is not None and not self._catching_up.done()
+        if entry is None and is_unknown:
+            self.end()
+        else:
+            self._find, self._catching_up = lambda: entry, None
+            super().finish()
 
     def take(self) -> Any:
         entry = self._find()

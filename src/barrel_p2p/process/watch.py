@@ -75,6 +75,8 @@ class Watch(Generic[Item]):
                 await asyncio.sleep(0)
             elif (item := feed.take()) is not NOTHING:
                 return item
+            elif feed.is_finished:
+                feed.end()
             else:
                 feed.changed.clear()
                 task = asyncio.current_task(runtime.loop)
@@ -104,11 +106,16 @@ class Feed(ABC, Generic[Item]):
 
     def __init__(self) -> None:
         self.changed: Final = asyncio.Event()
-        self.has_ended = False
+        self.is_finished = self.has_ended = False
 
     @abstractmethod
     def take(self) -> Item | Nothing:
         """Return the next item, which then counts as seen."""
+
+    def finish(self) -> None:
+        """No further change comes. The feed ends when its reader has caught up."""
+        self.is_finished = True
+        self.changed.set()
 
     def end(self) -> None:
         self.has_ended = True
@@ -171,6 +178,13 @@ class Watches(Generic[FeedT]):
         """The state of a key may have changed."""
         for feed in self.feeds_of(key):
             feed.changed.set()
+
+    def finish(self) -> None:
+        """Like ``end``, but each watch first gives its unread changes."""
+        self._has_ended = True
+        for feed in {feed: None for feeds in self.by_key.values() for feed in feeds}:
+            feed.finish()
+        self.by_key.clear()
 
     def end(self) -> None:
         """End all watches, and those that are opened later."""

@@ -7,6 +7,7 @@ import heapq
 import json
 import pickle
 import tracemalloc
+from contextlib import suppress
 from random import Random
 
 import pytest
@@ -46,6 +47,54 @@ async def test_setdefault_raises_until_the_map_has_caught_up(world):
     await new.run(settings(new).synced)
     assert await default_limit(new) == 5000
     assert await new.run(settings(new).setdefault, "other", 1) == 1
+
+
+def has_key(m):
+    return "limit" in m
+
+
+def lacks_nothing(m):
+    with suppress(KeyError):
+        return m["limit"]
+
+
+@pytest.mark.parametrize("read", [has_key, lacks_nothing, lambda m: m.get("limit")])
+@story
+async def test_a_key_that_a_read_has_missed_takes_no_write_until_the_map_has_caught_up(world, read):
+    old, new = await world.cluster(2)
+    await put(old, limit=5000)
+
+    def set_default():
+        m = settings(new)
+        if not read(m):
+            m["unread"] = 1
+            m["limit"] = 10
+
+    with pytest.raises(NotSynced, match="aopen"):
+        await new.run(set_default)
+    await new.run(settings(new).synced)
+    assert settings(new)["unread"] == 1
+    assert settings(new).get("other") is None
+    await put(new, other=2)
+
+
+@story
+async def test_a_watch_gives_its_unread_changes_after_a_close(world):
+    host = await world.start("lone")
+
+    async def mirror():
+        m = settings(host)
+        m["gone"] = 0
+        of_key, of_all = m.watch("limit"), m.watch_all()
+        await anext(of_all)
+        m["limit"] = 3
+        del m["gone"]
+        host.node.maps.close("settings")
+        return [value async for value in of_key], [change async for change in of_all]
+
+    values, changes = await host.run(mirror)
+    assert values == [3]
+    assert [(change.key, change.removed) for change in changes] == [("limit", False), ("gone", True)]
 
 
 @story
