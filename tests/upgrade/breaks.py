@@ -36,6 +36,7 @@ BREAKS = (
     Break("an idempotent method of a pool"),
     Break("`node.registry.register` for a pool's server"),
     Break("a change of `vars(obj)`"),
+    Break("a watch of a map that closes"),
     # Values and maps
     Break(
         "an object that isn't frozen",
@@ -60,6 +61,14 @@ BREAKS = (
     Break("`barrel backup NODE -`"),
     Break("a backup whose path is a symbolic link"),
     Break("`entities init` in a cluster"),
+    # Catching up and locks
+    Break("a write to a key that a read has missed"),
+    Break(
+        "a client in `global_.trans`",
+        tests=(
+            "simulation/global_names/test_user_locks.py::test_a_client_sets_its_lock_again_when_its_only_member_returns",
+        ),
+    ),
 )
 
 #: The differences of the API that a row allows.
