@@ -125,7 +125,7 @@ async def test_a_worker_hosts_carts_and_a_handler_calls_them() -> None:
     from fastapi import FastAPI
 
     cart = await cart_class()
-    worker = await run(block("how-to/web.md", "slots=4"), FastAPI=FastAPI, Cart=cart)
+    worker = await run(block("how-to/web.md", "node.lifespan(Cart)"), FastAPI=FastAPI, Cart=cart)
     handler = await run(block("reference/entities.md", "except Overloaded"), Cart=cart, node=worker["node"])
     async with worker["app"].router.lifespan_context(worker["app"]), worker["node"].process():
         assert await cart.ref("ann", timeout=LIMIT).add("tea") == ["tea"]

@@ -159,7 +159,7 @@ class Transaction(Struct, frozen=True):
             raise
         self.blocks.append(block)
         if self.turns.locks.can_be_lost:
-            block.limit = await asyncio.timeout(None).__aenter__()
+            block.limit = await self.turns.locks.limit().__aenter__()
             block.claim.limits.append(block.limit)
 
     async def __aexit__(self, kind: type[BaseException] | None, *details: Any) -> None:

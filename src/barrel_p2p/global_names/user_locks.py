@@ -7,8 +7,8 @@ frees the lock when the process ends or its connection is lost. The protocol has
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable
-from contextlib import ExitStack
-from typing import Final
+from contextlib import AbstractAsyncContextManager, ExitStack
+from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import NoProc, NotInProcess
@@ -52,6 +52,10 @@ class UserLocks:
     def on_loss(self, pid: Pid, lock: LockId, callback: Callable[[], None]) -> None:
         """Call back once no member holds a lock that this client has taken in the whole cluster."""
         self._of_client.on_loss(pid, term_key(lock), callback)
+
+    def limit(self) -> AbstractAsyncContextManager[Any]:
+        """A timeout without a deadline, which the loss of a lock can let expire."""
+        return self._context.timeout(None)
 
     def obstacles(self) -> list[str]:
         """For the text of a timeout."""

@@ -17,7 +17,7 @@ request = ContextVar("request", default=None)
 
 
 @sendable("idioms.Order")
-@dataclass
+@dataclass(frozen=True)
 class Order:
     way: str
     password: str = SECRET
