@@ -61,12 +61,15 @@ class Run:
         number = next(self._ledger.numbers)
         present = list(copy) or [0]
         key = self._rng.choice([self._rng.randrange(HOT_KEYS), number, self._rng.choice(present), present[0]])
-        replaced = copy.get(key)
+        # A read that misses would stop the write until the map has caught up, and those writes are the risky ones.
+        replaced = copy[key] if key in set(copy) else None
         if replaced is not None and self._rng.random() < 0.6:
             del copy[key]
+            written = None
         else:
             copy[key] = number
-        self._ledger.wrote(name, key, Write(copy.get(key), self._world.now, self.number, replaced))
+            written = copy[key]
+        self._ledger.wrote(name, key, Write(written, self._world.now, self.number, replaced))
 
     def _toggle_session(self) -> None:
         name = f"session {self._rng.randrange(6)}"
