@@ -34,6 +34,7 @@ def equal(maps: list[ReplicatedMap]) -> bool:
 async def test_what_one_node_writes_all_read(cluster: Cluster) -> None:
     maps = [node.maps.open(NAME) for node in await cluster.neighbours("alice", "bob", "carol")]
     alice, bob, carol = maps
+    await asyncio.gather(*(m.synced() for m in maps))  # The test writes a key that its reads have missed.
     alice["apple"] = 3
     bob["pear"] = {"price": 2.5, "tags": [Atom("ripe"), None]}
     carol[("tuple", 1)] = True
