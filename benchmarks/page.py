@@ -255,10 +255,11 @@ def failover(document: Document) -> str:
     parts = [
         f"One of three workers fails under 50 calls per second, which go on for {document['seconds']:g} s. "
         "Each cell has the failed calls, and how long after the fault the last of them began. "
-        "The target is half the failed calls of the best rival.",
+        "The target is half the failed calls of the best rival. With calls of 2 s, about 33 are open at the worker "
+        "when it fails, and each system loses those.",
         markdown(["the worker is", *(names[each] for each in systems), "target"], lines),
-        f"A caller with long calls open to {watching['nodes']} nodes spends {watching['cpu_percent']:g} % of a core on "
-        f"watching them. It then retries the call of a frozen node within {watching['longest_retry_s']:g} s.",
+        f"A caller with long calls open to {watching['nodes']} nodes spends {watching['cpu_percent']:.1f} % of a core "
+        f"on watching them. It then retries the call of a frozen node within {watching['longest_retry_s']:.1f} s.",
     ]
     return "\n\n".join(parts)
 
