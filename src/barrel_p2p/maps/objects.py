@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Mapping
+from collections import deque
+from collections.abc import Mapping, MutableMapping, MutableSequence, MutableSet
 from typing import Any, Final
 
 from msgspec import Struct
@@ -11,7 +12,7 @@ from msgspec import Struct
 from barrel_p2p._native import holds_only
 from barrel_p2p.term import classes, fields, models, unknown_fields
 from barrel_p2p.term.attrs_classes import CACHED_HASH
-from barrel_p2p.term.read_only import SHARED
+from barrel_p2p.term.read_only import PROTECTED, SHARED
 from barrel_p2p.term.types import STRUCT, Atom
 from barrel_p2p.term.versions import Match, is_erased
 
@@ -34,9 +35,14 @@ def require_frozen(value: Any) -> None:
             waiting += parts.values()
         elif kind in classes.own_loads:
             continue
+        elif kind not in PROTECTED and isinstance(each, (MutableMapping, MutableSequence, MutableSet)):
+            raise TypeError(
+                f"a map takes only values that it can make read-only, and the class of an object makes a "
+                f"{kind.__name__} of a field. Let it make a list, a dict, a set, or a container of `collections`"
+            )
         elif isinstance(each, Mapping):
             waiting += (*each, *each.values())
-        elif isinstance(each, (list, tuple, set, frozenset)):
+        elif isinstance(each, (list, tuple, set, frozenset, deque)):
             waiting += each
 
 

@@ -15,9 +15,9 @@ from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.traced import target_name
 from barrel_p2p.servers.methods import Method, capacities_of, methods_of
 from barrel_p2p.servers.parameters import Arguments
+from barrel_p2p.servers.plain_values import plain_unless_copied
 from barrel_p2p.servers.streamed import StreamedReply
 from barrel_p2p.term import read_only
-from barrel_p2p.term.types import Pid
 
 Parameters = ParamSpec("Parameters")
 
@@ -80,15 +80,7 @@ def cast_method(
 
 
 def _plain(to: Any, runtime: Any, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> Arguments:
-    """A local server gets the values of a map as a remote one does: as containers that it may change."""
-    is_remote = type(to) is Pid and runtime is not None and to.node != runtime.name
-    is_copied = is_remote or (type(to) is ServerName and to.registry in ("pool", "entities"))
-    if read_only.Made.any_container and not is_copied:
-        try:
-            return read_only.plain(arguments), read_only.plain(keywords)
-        except RecursionError:  # A value with a cycle can only go to a local server, so no remote one differs.
-            pass
-    return arguments, keywords
+    return plain_unless_copied(to, runtime, arguments), plain_unless_copied(to, runtime, keywords)
 
 
 def _make_class(server: type) -> type[Any]:
@@ -128,6 +120,8 @@ def _caller(method: Method) -> Callable[..., Any]:
         if runtime.tracing.spans is not None:
             calling = runtime.tracing.calling(target_name(to, type(self).__name__), method.name, calling)
         reply = await calling
+        if read_only.Made.any_container:
+            reply = plain_unless_copied(to, runtime, reply)
         return reply if method.rebuild is None else method.rebuild(reply)
 
     async def idempotent_call(self: Handle, /, *arguments: Any, **keywords: Any) -> Any:

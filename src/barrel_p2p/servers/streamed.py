@@ -44,6 +44,7 @@ from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.steps import TRIES
 from barrel_p2p.process.traced import READER_LEFT, Span, error_type_of, target_name
 from barrel_p2p.servers.methods import Method
+from barrel_p2p.servers.plain_values import plain_unless_copied
 from barrel_p2p.servers.reader_watch import GRACE, ReaderWatch
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import shown
@@ -163,6 +164,7 @@ class _Reader:
             self._relay.runtime.send_here(None, receipt, TAKEN)
         self._count += 1
         self._deadline = None
+        item = plain_unless_copied(self._to, self._node, item)
         return item if self._rebuild is None else self._rebuild(item)
 
     async def _open_in_span(self) -> None:

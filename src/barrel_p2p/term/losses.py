@@ -177,7 +177,7 @@ def _arrives(part: Any, derived: Any) -> bool:
 def _finder_for_container(kind: Any) -> Finder | None:
     """The codec writes the items that the base class stores. Keys and digests depend on these bytes."""
     others, has_own_view = _others(kind), _has_own_view(kind)
-    if others is None and not has_own_view:
+    if (others is None and not has_own_view) or hasattr(kind, "shown_as"):  # The latter are a map's read-only values.
         return None
     base, plain = ("list", "list(value)") if issubclass(kind, list) else ("dict", "dict(value.items())")
     remedy = f"Send {plain}, or register the class with sendable, a dump and a load"

@@ -1,13 +1,17 @@
 """No change of an object in a map vanishes: it is frozen, its parts are read-only, and a write erases nothing."""
 
+import contextlib
+import copy
 import dataclasses
 import enum
 import functools
 import pathlib
+import pickle
 import sys
+from collections import Counter, OrderedDict, defaultdict, deque
 from dataclasses import dataclass, replace
 from random import Random
-from typing import Any, ClassVar, NamedTuple
+from typing import Annotated, Any, ClassVar, NamedTuple
 
 import attrs
 import msgspec
@@ -15,9 +19,10 @@ import numpy
 import pydantic
 import pytest
 
-from barrel_p2p import Atom, GenServer, cast_method, method, sendable
+from barrel_p2p import Atom, GenServer, cast_method, method, sendable, via
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.plain_classes import name_of
+from barrel_p2p.term.read_only import plain
 from barrel_p2p.term.stored import decode_without_objects
 from harness.os_process import Command
 from harness.samples import seeds
@@ -152,6 +157,111 @@ def test_all_that_a_frozen_object_holds_is_read_only_and_shared(m, seed):
         assert CODEC.encode(m["key"]) == CODEC.encode(value)
 
 
+@pytest.mark.parametrize("kind", [Data, Model])
+@with_map
+def test_vars_cannot_change_the_object_that_readers_share(m, kind):
+    rng = Random(1)
+    for _ in range(10):
+        value, take = nested(rng, kind(part=[1]))
+        m["key"] = value
+        held = take(m["key"])
+        for name, *arguments in ("pop", "part"), ("__setitem__", "part", 2), ("setdefault", "new"), ("update", {}):
+            with pytest.raises(TypeError, match=r"dict\(vars\(obj\)\)"):
+                getattr(vars(held), name)(*arguments)
+        for own in copy.copy(held), copy.deepcopy(held), pickle.loads(pickle.dumps(held)):
+            assert own == held and vars(own).pop("part") == [1]
+        assert m["key"] == value and CODEC.encode(vars(held)) == CODEC.encode({"part": [1]})
+
+
+class Lazy:
+    """Like the ``cached_property`` of Django."""
+
+    def __get__(self, instance, owner):
+        return self if instance is None else instance.__dict__.setdefault("double", 2 * instance.part)
+
+
+@dataclass(frozen=True)
+class Remembering:
+    part: int
+    double = Lazy()
+
+    def triple(self):
+        self.__dict__["_triple"] = 3 * self.part
+        return self._triple
+
+
+@with_map
+def test_a_class_may_fill_its_own_caches(m):
+    m["key"] = Remembering(1)
+    assert (m["key"].double, m["key"].triple(), m["key"].triple()) == (2, 3, 3)
+
+
+@sendable("Objects.Tally")
+class Tally(pydantic.BaseModel, frozen=True):
+    counts: Counter[str]
+    groups: defaultdict[str, list[int]]
+    ordered: OrderedDict[str, list[int]]
+    recent: deque[list[int]]
+
+
+def tally():
+    return Tally(counts={"a": 1}, groups={"a": [1]}, ordered={"b": [1], "a": [2]}, recent=[[1], [2]])
+
+
+@pytest.mark.parametrize("field", list(Tally.model_fields))
+@with_map
+def test_no_method_changes_a_container_of_collections(m, field):
+    m["key"] = tally()
+    held, changers = getattr(m["key"], field), 0
+    for name in set(dir(held)) & set(dir(type(held.copy()))) - {"__init__", "__getitem__", "__missing__"}:
+        for arguments in (), ("b",), (1,), ([[3]],), ({"a": 5},), (Counter(a=5),), (1, [3]), ("c", 1), ([1],):
+            own = held.copy()
+            with contextlib.suppress(Exception):
+                getattr(own, name)(*arguments)
+            if repr(own) == repr(held):
+                continue
+            changers += 1
+            if name in ("__iadd__", "__isub__", "__imul__", "__iand__", "__ior__"):
+                with contextlib.suppress(TypeError):
+                    assert getattr(held, name)(*arguments) == own
+            else:
+                with pytest.raises(TypeError, match="read-only"):
+                    getattr(held, name)(*arguments)
+    assert changers > 5 and repr(m["key"]) == repr(tally())
+
+
+@with_map
+def test_containers_of_collections_are_shared_and_work_as_plain_ones(m):
+    m["key"] = tally()
+    held = m["key"]
+    assert held is m["key"] and held.counts["new"] == 0 and held.groups["new"] == []
+    for inner in held.groups["a"], held.groups["new"], held.ordered["a"], held.recent[0]:
+        with pytest.raises(TypeError, match="read-only"):
+            inner.append(1)
+    assert held.model_dump_json() == tally().model_dump_json() and CODEC.encode(held) == CODEC.encode(tally())
+    for own in held.model_copy(deep=True), pickle.loads(pickle.dumps(held)), plain(held):
+        assert [type(part) for part in vars(own).values()] == [Counter, defaultdict, OrderedDict, deque]
+        own.groups["new"].append(1)
+        own.recent[0].append(1)
+    m["key"] = held.model_copy(update={"counts": held.counts + Counter(a=1)})
+    assert m["key"] == tally().model_copy(update={"counts": Counter(a=2)})
+
+
+@sendable("Objects.Wrapping")
+class Wrapping(pydantic.BaseModel, frozen=True):
+    items: Annotated[dict[str, int], pydantic.AfterValidator(lambda items: Scores(items))]
+
+
+class Scores(dict):
+    pass
+
+
+@with_map
+def test_a_container_that_has_no_read_only_form_is_refused(m):
+    with pytest.raises(TypeError, match="makes a Scores of a field"):
+        m["key"] = Wrapping(items={"ann": 1})
+
+
 @sendable("Objects.Paths")
 class Paths(pydantic.BaseModel, frozen=True):
     listed: list[pathlib.PurePosixPath]
@@ -273,6 +383,31 @@ async def test_a_typed_method_of_a_local_server_gets_plain_values(m):
     own.append(own)
     await changer.change(own, lambda value: value)
     assert Changer.done[-1] is Changer.done[-2] is own, "any other value isn't copied"
+
+
+class Reader(GenServer):
+    async def init(self, m):
+        self.m = m
+
+    @method
+    async def read(self):
+        return self.m["key"]
+
+    @method
+    async def stream(self):
+        yield self.m["key"]
+
+
+@pytest.mark.parametrize("name", ["reader", via("pool", "readers")])
+@with_map
+async def test_the_caller_of_a_local_server_gets_plain_values(m, name):
+    await Reader.start(m, name=name)
+    rng, reader = Random(1), Reader.at(name)
+    for _ in range(10):
+        m["key"], take = nested(rng, Data([1]))
+        for result in await reader.read(), *[each async for each in reader.stream()]:
+            vars(take(result)).pop("part").append(2)
+        assert take(m["key"]) == Data([1])
 
 
 # --- fields of other versions -----------------------------------------------------------------------------------------
