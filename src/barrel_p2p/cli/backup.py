@@ -117,6 +117,7 @@ class Report(Progress):
         self._width = 0  # of the progress line on the terminal
         self._skipped = 0
         self._skipped_before = 0  # in the finished parts
+        self._expired = 0  # in the present part
 
     def waiting(self, running: int) -> None:
         self._show(f"waiting for {_counted(running, 'reminders')} to finish")
@@ -135,10 +136,15 @@ class Report(Progress):
         text = f"skipped {owner} {show(_key(part, key), sys.maxsize)}: it has another {other}"
         print(printable(text), file=sys.stderr)
 
+    def expired(self, part: Part, count: int) -> None:
+        self._expired += count
+
     def finished(self, part: Part, copied: int, kept: int) -> None:
         same = kept - (self._skipped - self._skipped_before)
         self._skipped_before = self._skipped
         rest = f"; {same} {'was' if same == 1 else 'were'} there already" if same > 0 else ""
+        rest += f"; {self._expired} had expired" if self._expired else ""
+        self._expired = 0
         self.say(f"{self._verb} {_counted(copied, part.what)}{_of(part)}{rest}")
 
     def require_nothing_skipped(self) -> None:

@@ -36,21 +36,29 @@ class MapBackup:
             is_former = not entry.stamp & MARK and has_byte_list(entry.key)
             yield passing_on(encode, entry.key), passing_on(encode, (entry.value, is_former)) + encode(entry.stamp)
 
+    def unexpired(self, entries: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+        """The entries of a backup that some member still wants."""
+        expired = self._expired_everywhere()
+        if expired is None:
+            return entries
+        return [entry for entry in entries if (stamp := self._read(entry[1])[2]) is None or stamp >= expired]
+
+    def _read(self, data: bytes) -> tuple[Any, bool, int | None]:
+        (value, is_former), end = self._codec.decode_prefix(data)
+        return value, is_former, None if end == len(data) else self._codec.decode_prefix(data, end)[0]
+
     def restore(self, entries: list[tuple[bytes, bytes]], *, overwrites: bool) -> tuple[int, list[bytes]]:
         """Return the number of keys that keep their values, and those of them whose values differ."""
         kept = 0
         differing = []
-        expired = self._expired_everywhere()
+        keeps_stamps = self._expired_everywhere() is not None
         with self._map._batch():
             for encoded, data in entries:
                 key = self._codec.decode(encoded)
-                (value, is_former), end = self._codec.decode_prefix(data)
-                stamp = None if expired is None or end == len(data) else self._codec.decode_prefix(data, end)[0]
-                if stamp is not None and stamp < expired:
-                    continue
+                value, is_former, stamp = self._read(data)
                 old = self._map._view.get(term_key(key))
                 if old is None or overwrites:
-                    unchecked(self._put, key, value, is_former, stamp)
+                    unchecked(self._put, key, value, is_former, stamp if keeps_stamps else None)
                     continue
                 kept += 1
                 if not is_same_term(self._codec.decode(passing_on(self._codec.encode, old.value)), value):
@@ -71,7 +79,7 @@ class MapBackup:
             if stamp is not None:
                 self._put_as_of(key, value, stamp)
             elif is_former:
-                opened._commit(opened._state.prepare_put(key, value, opened._begin_write()))
+                opened._commit(opened._prepare_put(key, value, opened._begin_write()))
             else:
                 opened._put(key, value)
         except ValueError as error:
@@ -80,7 +88,7 @@ class MapBackup:
     def _put_as_of(self, key: Any, value: Any, stamp: int) -> None:
         """The value must win over a later write or removal of its key, so it then counts from that one."""
         opened = self._map
-        entry = opened._state.prepare_put(key, value, opened._begin_write())
+        entry = opened._prepare_put(key, value, opened._begin_write())
         lowest = successor(opened._state.map.stamp_of(key)) | (stamp & MARK)
         entry.stamp = min(entry.stamp, max(stamp, lowest))
         opened._flushing.inherit(entry)

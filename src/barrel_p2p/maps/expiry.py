@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from _thread import get_ident
 from collections.abc import Hashable, Iterator, Mapping
+from functools import partial
 from math import inf
 from typing import Any, Final
 
@@ -16,50 +17,54 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.expiry import Expire, ExpiringState
+from barrel_p2p.replication.map_state import MapFull
 from barrel_p2p.support.clock import Timers
 
 PAUSE_S: Final = 0.005  # between two slices of many entries that expire together
 
 
 class Unexpired(Mapping[Hashable, Entry]):
-    """The live entries of a map whose time isn't up. Any thread may read them."""
+    """The live entries of a map whose time isn't up. Any thread may read them.
+
+    Attributes:
+        held_for: The thread of the event loop, while its time stands still.
+        held: ``expired_below`` at that time.
+    """
 
     def __init__(self, context: ServiceContext, state: ExpiringState, replica: ReplicaDriver) -> None:
         self._context = context
+        self._runtime = context.runtime
         self._state = state
         self._replica = replica
         self._entries = state.map.view
-        self._held_for: int | None = None  # the thread of the event loop, while its time stands still
-        self._held = 0  # ``expired_below`` at that time
+        self.held_for: int | None = None
+        self.held = 0
+        self._end_turn = partial(setattr, self, "held_for", None)
         self._timers = Timers(context.calendar)
         self._due_ms = inf
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
     def __getitem__(self, index: Hashable) -> Entry:
-        """The three lookups repeat the test of ``_expired_below``, because a call would add half to their time."""
         entry = self._entries[index]
-        if entry.stamp < (self._held if get_ident() == self._held_for else self._expired_below()):
+        if self.has_expired(entry):
             raise KeyError(index)
         return entry
 
     def get(self, index: Any, default: Any = None) -> Any:
         entry = self._entries.get(index)
-        if entry is None or entry.stamp < (self._held if get_ident() == self._held_for else self._expired_below()):
+        if entry is None or entry.stamp < (self.held if get_ident() == self.held_for else self.expired_below()):
             return default
         return entry
 
     def __contains__(self, index: object) -> bool:
-        entry = self._entries.get(index)
-        return entry is not None and entry.stamp >= (
-            self._held if get_ident() == self._held_for else self._expired_below()
-        )
+        return self.get(index) is not None
 
     def has_expired(self, entry: Entry) -> bool:
-        return entry.stamp < self._expired_below()
+        return entry.stamp < self.expired_below()
 
     def values(self) -> Any:
-        below = self._expired_below()
+        below = self.expired_below()
         if not self._state.by_age.may_have_below(below):
             return self._entries.values()
         return [entry for entry in list(self._entries.values()) if entry.stamp >= below]
@@ -68,23 +73,33 @@ class Unexpired(Mapping[Hashable, Entry]):
         return (entry.index for entry in self.values())
 
     def __len__(self) -> int:
-        if get_ident() != self._context.runtime.thread:  # The queue may change meanwhile.
+        if get_ident() != self._runtime.thread:  # The queue may change meanwhile.
             return len(self.values())
-        return len(self._entries) - self._state.by_age.count_below(self._expired_below())
+        return len(self._entries) - self._state.by_age.count_below(self.expired_below())
 
-    def _expired_below(self) -> int:
+    def expired_below(self) -> int:
+        """Values with smaller stamps have expired. Lookups look at ``held`` first, because a call would add half."""
         thread = get_ident()
-        if thread != self._context.runtime.thread:
+        if thread != self._runtime.thread:
             return self._state.expired_below()
-        if self._held_for is None:
-            self._held, self._held_for = self._state.expired_below(), thread
+        if self.held_for is None:
+            self.held = self._state.expired_below()
+            self.held_for = thread
             self._context.call_soon(self._end_turn)
-        return self._held
-
-    def _end_turn(self) -> None:
-        self._held_for = None
+        return self.held
 
     # --- freeing ------------------------------------------------------------------------------------------------------
+
+    def prepare_put(self, key: Any, value: Any, wall_ms: int) -> Entry:
+        """``MapState.prepare_put``. If the map is full, it doesn't wait for the timer to free expired entries."""
+        while True:
+            try:
+                return self._state.prepare_put(key, value, wall_ms)
+            except MapFull:
+                count = len(self._entries)
+                self._replica.write(Expire(self.expired_below()))
+                if len(self._entries) == count:
+                    raise
 
     def set_timer(self) -> None:
         """Call this after each change of the entries or of their lifetime."""
@@ -96,7 +111,7 @@ class Unexpired(Mapping[Hashable, Entry]):
 
     def _expire(self) -> None:
         self._due_ms = inf
-        self._replica.write(Expire())
+        self._replica.write(Expire(self._state.expired_below()))
         self.set_timer()
 
     def close(self) -> None:

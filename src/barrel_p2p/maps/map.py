@@ -25,6 +25,7 @@ from collections.abc import (
     ValuesView,
 )
 from contextlib import AbstractContextManager, nullcontext, suppress
+from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Final, Never, NoReturn, TypeVar, overload
 
@@ -38,7 +39,7 @@ from barrel_p2p.maps.former import FormerEntries
 from barrel_p2p.maps.objects import STRUCT_BYTES, keep_unknown_fields, require_frozen
 from barrel_p2p.maps.syncing import Syncing
 from barrel_p2p.maps.watches import Key, MapChange, MapWatches, Value
-from barrel_p2p.process.current import current_process
+from barrel_p2p.process.current import current_process, runtime_of
 from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.process.time_slice import cooperative
@@ -52,6 +53,7 @@ from barrel_p2p.replication.service import Replication
 from barrel_p2p.replication.wire import PART_ENTRIES, delta_parts, delta_slices
 from barrel_p2p.support.shown import shown
 from barrel_p2p.support.slices import in_slices
+from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.keys import encode_number, term_key
 from barrel_p2p.term.read_only import SHARED, ReadOnlyList, can_be_shared, own_list, read_only
 from barrel_p2p.term.stored import copy_held
@@ -98,7 +100,7 @@ class MapStatistics:
     """
 
 
-@loop_only("_context.runtime", but="get items statistics values")
+@loop_only("_context.runtime", but="__setitem__ get items statistics values")
 @cooperative("_context.runtime")
 class ReplicatedMap(MutableMapping[Key, Value]):
     """A map that is shared by all nodes that open it. ``node.maps.aopen`` returns one.
@@ -135,7 +137,11 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         self._state = state
         self._codec = context.codec
         self._view: Mapping[Hashable, Entry] = state.map.view
+        self._live = self._view  # with the expired entries, for the two quickest reads
+        self._returned_at_once = _AS_HELD  # classes of values; none once the keys have had a lifetime
         self._unexpired: Unexpired | None = None  # It is the view once the keys have had a lifetime.
+        self._clearing: asyncio.Task[None] | None = None  # of the keys that have expired only here
+        self._prepare_put: Callable[[Any, Any, int], Entry] = state.prepare_put
         self._wall_ms: Callable[[], int] = context.wall_ms
         self._subscribers = Subscribers()
         self._watches: MapWatches | None = None  # until the first watch, so that writes pay nothing for them
@@ -164,20 +170,25 @@ class ReplicatedMap(MutableMapping[Key, Value]):
     # --- reading ------------------------------------------------------------------------------------------------------
 
     def __getitem__(self, key: Key) -> Value:
-        index: Hashable
-        if type(key) is str:  # A call of ``_index`` would take a quarter of the time.
-            index = key.encode()  # type: ignore[attr-defined]
-        elif type(key) is int:
-            index = (encode_number(key),)
-        else:
-            index = self._index(key)
         try:
-            entry = self._view[index]
+            if type(key) is str:  # A call of ``_index`` would take a quarter of the time.
+                entry = self._live[key.encode()]  # type: ignore[attr-defined]
+            elif type(key) is int:
+                entry = self._live[encode_number(key),]
+            else:
+                entry = self._live[self._index(key)]
+            value: Value = entry.value
+            if type(value) in self._returned_at_once:
+                return value
+            view = self._unexpired
+            if view is not None and entry.stamp < (view.held if get_ident() == view.held_for else view.expired_below()):
+                raise KeyError
         except KeyError:
             self._check_miss(key)
             raise KeyError(key) from None
-        value: Value = entry.value
-        return value if value.__class__ in _AS_HELD else self._read(entry)
+        if type(value) in _AS_HELD:
+            return value
+        return own_list(value) if type(value) is ReadOnlyList else self._read(entry)  # type: ignore[arg-type, return-value]
 
     def _read(self, entry: Entry) -> Any:
         if not entry.is_shared:
@@ -186,7 +197,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             entry.value = read_only(entry.value)
             entry.is_shared = True  # This comes last, because other threads read too.
         value = entry.value
-        return own_list(value) if value.__class__ is ReadOnlyList else value
+        return own_list(value) if type(value) is ReadOnlyList else value
 
     @overload  # Only ``Any`` matches ``Never``. A map without types must return ``Any``, and not ``Any | None``.
     def get(self: ReplicatedMap[Any, Never], key: Key, default: Any = None) -> Any: ...
@@ -209,18 +220,21 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         return self._read(entry)
 
     def __contains__(self, key: object) -> bool:
-        if self._index(key) in self._view:
-            return True
+        entry = self._live.get(key.encode() if type(key) is str else self._index(key))
+        if entry is not None:
+            view = self._unexpired
+            if view is None or entry.stamp >= (view.held if get_ident() == view.held_for else view.expired_below()):
+                return True
         self._check_miss(key)
         return False
 
-    def _check_miss(self, key: object) -> None:
-        if not self._has_caught_up and len(self._missed) < MAX_MISSED:
-            self._missed.add(self._index(key))
-        self._refuse_twin(key)
+    def _check_miss(self, key: object, is_read: bool = True) -> None:
+        """Note a missed read, and refuse a key whose twin is here.
 
-    def _refuse_twin(self, key: object) -> None:
-        """An ``Atom`` equals its text in Python, but is another key here. The index of an ``Atom`` is itself."""
+        An ``Atom`` equals its text in Python, but is another key here. The index of an ``Atom`` is itself.
+        """
+        if not self._has_caught_up and is_read and len(self._missed) < MAX_MISSED:
+            self._missed.add(self._index(key))
         if type(key) is str:
             equal = self._view.get(key)
         elif type(key) is Atom:
@@ -235,11 +249,11 @@ class ReplicatedMap(MutableMapping[Key, Value]):
 
     def _check_twin(self, key: object) -> None:
         if isinstance(key, str) and self._index(key) not in self._view:
-            self._refuse_twin(key)
+            self._check_miss(key, is_read=False)
 
     def _index(self, key: Any) -> Hashable:
         """Only keys with lists in them have a former form."""
-        kind = key.__class__
+        kind = type(key)
         if kind is str:
             return key.encode()  # type: ignore[no-any-return]
         if kind is int:
@@ -296,10 +310,12 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             NotSynced: A read has missed this key, but the map has not caught up, so another node may have it.
             RuntimeError: The validator itself writes to the map.
         """
+        if get_ident() != self._context.runtime.thread:  # ``loop_only``, without the cost of its wrapper
+            runtime_of(self._context.runtime)
         if self._missed:
             self._check_write_after_miss(key)
-        if key.__class__ in _FIXED and value.__class__ in _FIXED:
-            self._commit(self._state.prepare_put(key, value, self._begin_write()))
+        if type(key) in _FIXED and type(value) in _FIXED:
+            self._commit(self._prepare_put(key, value, self._begin_write()))
         else:
             self._put(key if key.__class__ in _FIXED else self._copy(key), self._copy_to_write(key, value))
 
@@ -383,8 +399,8 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             super().update(*others, **more)
 
     def clear(self) -> None:
-        """Remove every key that has a value here. Errors are those of ``update``."""
-        self._remove(list(self._view.values()))
+        """Remove every key that has a value here, or that has expired only here. Errors are those of ``update``."""
+        self._remove(self._begin_clear())
 
     async def aupdate(self, *others: Any, **more: Any) -> None:
         """Set many keys in steps, so that thousands of keys don't block the event loop.
@@ -396,8 +412,31 @@ class ReplicatedMap(MutableMapping[Key, Value]):
 
     async def aclear(self) -> None:
         """Remove every key in steps. Keys that others put meanwhile stay."""
-        async for step in in_slices(list(self._view.values()), STEP):
+        async for step in in_slices(self._begin_clear(), STEP):
             self._remove(step)
+        await self._await_clearing()
+
+    def _begin_clear(self) -> list[Entry]:
+        """Return the entries to remove. Members with a longer ``ttl_ms`` may have more, and must name those."""
+        self._begin_write()
+        if isinstance(self._state, ExpiringState) and self._state.ttl_ms is not None:
+            self._state.clear_expired()
+            if self._clearing is not None:
+                self._clearing.cancel()
+            clearing = self._clear_elsewhere(self._state, self._state.ttl_ms)
+            self._clearing = start_task(clearing, self._context.runtime.loop, context=Context())
+        return list(self._state.map.view.values())
+
+    async def _clear_elsewhere(self, state: ExpiringState, ttl_ms: int) -> None:
+        await self._syncing.pull_from_longer_lived(self.name, self._replica, ttl_ms)
+        for entry in state.map.removals:
+            if entry.stamp == state.cleared_below:
+                self._replica.machine.note_write(entry.stamp)
+                self._flushing.inherit(entry)
+
+    async def _await_clearing(self) -> None:
+        while self._clearing is not None and not self._clearing.done():
+            await asyncio.wait([self._clearing])
 
     def _remove(self, entries: Iterable[Entry]) -> None:
         with self._batch():
@@ -411,14 +450,14 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         wall_ms = self._begin_write()
         if key.__class__ not in _FIXED:
             self._former.mark_next_put(key, wall_ms)
-        self._commit(self._state.prepare_put(key, value, wall_ms))
+        self._commit(self._prepare_put(key, value, wall_ms))
 
     def _delete(self, key: Any) -> None:
         self._commit(self._state.prepare(Remove(key), self._begin_write()))
 
     def _begin_write(self) -> int:
         """Return the time of the write."""
-        None in self._view  # noqa: B015 - ``_check_open``, without the cost of a call
+        None in self._live  # noqa: B015 - ``_check_open``, without the cost of a call
         self._replica.check_idle()
         return self._wall_ms()
 
@@ -602,6 +641,8 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         self._state.set_ttl(ttl_ms)
         if self._unexpired is None:
             self._view = self._unexpired = Unexpired(self._context, self._state, self._replica)
+            self._returned_at_once = set()
+            self._prepare_put = self._unexpired.prepare_put
             self._wall_ms = self._context.calendar.wall_ms
         self._unexpired.set_timer()
 
@@ -617,12 +658,14 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         self._announce()
         if self._unexpired is not None:
             self._unexpired.close()
-        self._view = _Closed(self.name, by_stop=by_stop)
+        self._view = self._live = _Closed(self.name, by_stop=by_stop)
         if self._file is not None:
             self._file.close()
 
     def _end_replica(self) -> None:
         self._replication.close(Atom(PREFIX + self.name))
+        if self._clearing is not None:
+            self._clearing.cancel()
 
     def _writes_since(self, stamp: int) -> list[Entry]:
         entries = self._state.map.entries()

@@ -270,6 +270,12 @@ class Syncing:
     def longest_ttl(self, name: Atom) -> int | None:
         return self._holders.longest_ttl(name)
 
+    async def pull_from_longer_lived(self, name: Atom, replica: ReplicaDriver, ttl_ms: int) -> None:
+        """Merge the copy of each member whose keys last longer than ``ttl_ms``."""
+        for member, theirs in self._holders.ttls(name).items():
+            if theirs is None or theirs > ttl_ms:
+                await pull(self._membership, replica, member)
+
     def waiting_for(self, member: Atom) -> AbstractContextManager[None]:
         """Within this block, a silent path shows in the member's record. Nobody then waits for it twice."""
         return self._membership.paths.waiting_for(member)

@@ -7,28 +7,38 @@ Invariant: a node never expires a key for another node. A span of a version vect
 removed. That is false for a value that has expired here, and a copy with a longer lifetime would then remove it
 everywhere. So this state keeps no spans, and only tombstones keep removed values away. They last until the hard
 horizon, and at least until the values that they have removed expire.
+
+``clear`` must also remove the values that have expired only here, and this copy no longer knows their keys. So it
+remembers the time, and answers each such value that another copy offers with a tombstone.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sized
+from contextlib import suppress
 from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from barrel_p2p.errors import EncodeError
 from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE, Applied
-from barrel_p2p.replication.entry import Entry
+from barrel_p2p.replication.entry import OVERHEAD_BYTES, Entry, tombstone
 from barrel_p2p.replication.hlc import Clock, pack
 from barrel_p2p.replication.map_state import MapState
+from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.stamp_queue import StampQueue
+from barrel_p2p.replication.wire import delta_parts
+from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom
 
 MAX_TTL_MS: Final = 100 * 365 * 86_400_000  # A century keeps the timers within the range of every event loop.
 
 
 class Expire(Struct, frozen=True):
-    """Forget up to ``FORGOTTEN_AT_ONCE`` values whose time is up."""
+    """Forget up to ``FORGOTTEN_AT_ONCE`` values with smaller stamps than ``below``."""
+
+    below: int
 
 
 class ExpiringState(MapState):
@@ -40,6 +50,8 @@ class ExpiringState(MapState):
 
     Attributes:
         by_age: The live entries, once they have had a lifetime.
+        cleared_below: The values below this stamp had expired at the latest ``clear_expired``. Their tombstones have
+            this stamp, so they spare each later write.
     """
 
     def __init__(
@@ -55,6 +67,9 @@ class ExpiringState(MapState):
         super().__init__(node, wall_ms, **options)
         self.ttl_ms: int | None = None
         self.by_age = StampQueue()
+        self.cleared_below = 0
+        self._cleared_at = 0  # The copy forgets a ``clear_expired`` when it would forget a tombstone of that time.
+        self._cleared: list[Entry] = []  # tombstones for the cleared values that the running merge has met
         self._calendar_ms = calendar_ms
         self._calendar_clock = calendar_clock
         self.set_ttl(ttl_ms)
@@ -73,23 +88,58 @@ class ExpiringState(MapState):
         """Values with smaller stamps have expired. Any thread may ask."""
         return expired_below(self._calendar_ms(), self.ttl_ms)
 
-    def write(self, operation: Any, wall_ms: int) -> Applied:
-        return self._expire() if type(operation) is Expire else super().write(operation, self._time(wall_ms))
+    def clear_expired(self) -> None:
+        """Remove the values that have expired here from each copy that offers them."""
+        self.cleared_below = self.expired_below()
+        self._cleared_at = pack(self._calendar_ms())
 
-    def _expire(self) -> Applied:
-        expired = self.by_age.take_below(self.expired_below(), FORGOTTEN_AT_ONCE)
+    def write(self, operation: Any, wall_ms: int) -> Applied:
+        if type(operation) is Expire:
+            return self._expire(operation.below)
+        return super().write(operation, self._time(wall_ms))
+
+    def _expire(self, below: int) -> Applied:
+        expired = self.by_age.take_below(below, FORGOTTEN_AT_ONCE)
         changes = [change for entry in expired if (change := self.map.drop(entry.index)) is not None]
         return Applied(changes=changes, forgotten=[entry.key for entry in expired])
 
     def merge(self, delta: Any, wall_ms: int) -> Applied:
-        return super().merge(delta, self._time(wall_ms))
+        freed = self._make_room(delta)
+        applied = super().merge(delta, self._time(wall_ms))
+        if freed:
+            applied.changes = [*freed, *applied.changes]
+            applied.forgotten += [change.key for change in freed]
+        if self._cleared:
+            self._remove_cleared(applied)
+        return applied
+
+    def _make_room(self, delta: Any) -> list[Change]:
+        """Expired values must not keep others out while they wait for their timer."""
+        freed: list[Change] = []
+        below = self.expired_below()
+        if isinstance(delta, Sized) and self.by_age.may_have_below(below):
+            size = OVERHEAD_BYTES * len(delta)
+            with suppress(EncodeError):  # The merge refuses such a term.
+                size += weigh(delta)
+            while not self.map.has_room_for(len(delta), size) and (changes := self._expire(below).changes):
+                freed += changes
+        return freed
+
+    def _remove_cleared(self, applied: Applied) -> None:
+        removals, self._cleared = self._cleared, []
+        deltas = list(delta_parts(removals))
+        applied.changes += self.map.merge(removals).changes
+        applied.merged += deltas
+        applied.answers += deltas
 
     def restore(self, deltas: Iterable[Any], vector: Any, wall_ms: int) -> dict[str, int]:
         return super().restore(deltas, vector, self._time(wall_ms))
 
     def tidy(self, wall_ms: int) -> Applied:
         """This expires values too, because a timer doesn't notice that the clock was set, or the machine has slept."""
-        applied = self._expire()
+        if self._cleared_at < self._hard_horizon(self._time(wall_ms)):
+            self.cleared_below = 0
+        applied = self._expire(self.expired_below())
         applied.forgotten += super().tidy(self._time(wall_ms)).forgotten
         return applied
 
@@ -98,6 +148,10 @@ class ExpiringState(MapState):
 
     def _check(self, entry: Entry) -> str | None:
         """A copy without a lifetime offers its old values in each round, so these don't reach the validator."""
+        if entry.node is not None and entry.stamp < self.cleared_below:
+            if self.map.find(entry.index) is None:
+                self._cleared.append(tombstone(entry.key, self.cleared_below))
+            return "removed_before"
         if entry.node is not None and entry.stamp < self.expired_below():
             return "expired"
         return super()._check(entry)
@@ -113,4 +167,4 @@ class ExpiringState(MapState):
 
 def expired_below(wall_ms: int, ttl_ms: int | None) -> int:
     """The lowest stamp of a value that is alive at a time."""
-    return 0 if ttl_ms is None else pack(max(wall_ms - ttl_ms + 1, 0))
+    return 0 if ttl_ms is None or wall_ms < ttl_ms else pack(wall_ms - ttl_ms + 1)

@@ -173,6 +173,10 @@ class ORMap:
                 return "share_full"
         return None
 
+    def has_room_for(self, count: int, size: int) -> bool:
+        """Whether so many new entries fit, with so many bytes in all."""
+        return len(self._live) + len(self._dead) + count <= self._max and self._bytes + size <= self._max_bytes
+
     @property
     def tombstone_load(self) -> float:
         """The part of the map that tombstones take, of its entries or of its bytes."""

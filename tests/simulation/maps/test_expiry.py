@@ -123,6 +123,73 @@ async def test_expiry_sends_nothing_and_frees_memory_and_disk(world):
             assert (copy._state.size(), list(copy._file._store.rows())) == (0, [])
 
 
+@pytest.mark.parametrize("limit", [{"max_entries": 20}, {"max_bytes": 10_000}])
+@story
+async def test_expired_keys_take_no_room_while_they_wait_for_their_timer(world, limit):
+    writer, other = await start_all(world, MINUTE_MS, MINUTE_MS, **limit)
+
+    def fill(m, prefix):
+        with pytest.raises(ValueError, match="full"):
+            m.update({f"{prefix}{number:02}": 1 for number in range(100)})
+        return len(m)
+
+    await asyncio.sleep(1)
+    count = await writer.run(fill, copy_of(writer), "a")
+    await writer.run(copy_of(writer).flush)
+    skip_time(world, 70)
+    assert await writer.run(fill, copy_of(writer), "b") == count
+    await writer.run(copy_of(writer).flush)
+    assert await items_of(other) == await items_of(writer)
+    assert not [line for line in world.log if line.level >= logging.WARNING]
+
+
+@story
+async def test_a_full_map_frees_no_key_that_this_turn_has_seen(world):
+    (host,) = await start_all(world, MINUTE_MS, max_entries=1)
+
+    def write(m):
+        m["ann"] = 1
+        assert "ann" in m
+        skip_time(world, 60)
+        with pytest.raises(ValueError, match="full"):
+            m["bob"] = 2
+        assert m["ann"] == 1
+
+    await host.run(write, copy_of(host))
+
+
+@pytest.mark.parametrize("longer", [HOUR_MS, None])
+@pytest.mark.parametrize("is_freed", [False, True])
+@pytest.mark.parametrize("how", ["clear", "aclear"])
+@story
+async def test_clear_removes_the_keys_that_have_expired_only_here(world, longer, is_freed, how):
+    hosts = short, _, long = await start_all(world, MINUTE_MS, MINUTE_MS, longer, persist=True, anti_entropy_ms=0)
+    await put(long, old=1, renewed=1)
+    await asyncio.sleep(1)
+    skip_time(world, 60)
+    if is_freed:
+        await world.until(lambda: not copy_of(short)._state.map)
+    await short.run(getattr(copy_of(short), how))
+    await asyncio.sleep(0 if is_freed else 1)  # A key that is still here gets a tombstone of the present time.
+    await put(long, renewed=2)
+    if how == "aclear":
+        await short.run(copy_of(short).flush)
+    await asyncio.sleep(1)
+    assert [await items_of(host) for host in hosts] == [{"renewed": 2}] * 3
+
+
+@story
+async def test_clear_reaches_a_member_with_a_longer_value_that_was_away(world):
+    short, long = await start_all(world, MINUTE_MS, HOUR_MS, persist=True)
+    await put(long, old=1)
+    await long.stop()
+    skip_time(world, 60)
+    await asyncio.sleep(6)
+    await short.run(copy_of(short).aclear)
+    await long.start()
+    await world.until(lambda: not copy_of(long)._state.map, within=10)
+
+
 @story
 async def test_a_restart_neither_renews_a_key_nor_shows_an_expired_one(world):
     (host,) = await start_all(world, MINUTE_MS, persist=True)

@@ -49,6 +49,10 @@ class Seen(commands.Progress):
     def __init__(self):
         self.parts = {}
         self.skips = []
+        self.expired_keys = 0
+
+    def expired(self, part, count):
+        self.expired_keys += count
 
     def skipped(self, part, key):
         self.skips.append(part.name or part.what)
@@ -789,7 +793,8 @@ async def test_a_restore_renews_no_key_of_a_map(world, tmp_path):
     await ops.back_up()
     await hosts[0].run(sessions(hosts[0].node).pop, "removed")
     await skip(1801)
-    await ops.restore()
+    seen = await ops.restore()
+    assert (seen.parts["sessions"], seen.expired_keys) == ((1, 1), 1)
     assert await skip(0) == [{"new": 2, "removed": 3}] * 2
 
     for host in hosts:

@@ -250,6 +250,7 @@ class Result(Struct, frozen=True, omit_defaults=True, tag="result"):
     entries: tuple[Entry, ...] = ()
     keys: tuple[bytes, ...] = ()
     count: int = 0
+    expired: int = 0  # for ``WriteTable``: the entries that were left out, because their time is up
     names: tuple[str, ...] = ()  # for ``Pause``: the runners that the node has seen since the pause began
     inventory: Inventory | None = None
 

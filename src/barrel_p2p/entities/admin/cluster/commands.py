@@ -59,6 +59,9 @@ class Progress:
     def skipped(self, part: Part, key: bytes) -> None:
         """See ``Observer.skipped``."""
 
+    def expired(self, part: Part, count: int) -> None:
+        """So many more keys of a map aren't restored, because their time is up."""
+
     def finished(self, part: Part, copied: int, kept: int) -> None:
         """``kept`` counts the keys that a restore has found with a state."""
 
@@ -195,7 +198,8 @@ async def restore(
         pause = Pause(admin, cluster, is_restore=True)
 
         async def write_table(part: Part, nodes: list[Atom]) -> None:
-            seen, done, kept = PartObserver(part, progress, pause), 0, 0
+            seen = PartObserver(part, progress, pause)
+            done = kept = expired = 0
             await admin.ask_node(nodes[0], wire.SyncTable(part.table))  # Else it could miss the value of a key.
             pages = paged(parts.entries(part.table))
             while page := await found.run(next, pages, None):
@@ -204,11 +208,13 @@ async def restore(
                     seen.skipped(key)
                 done += len(page)
                 kept += result.count
+                expired += result.expired
+                progress.expired(part, result.expired)
                 seen.advanced(done, sizes[part])
             storing = wire.SyncTable(part.table, (str(nodes[0]),), flushes=True)
             for some in batched(nodes, AT_ONCE):
                 await together(admin.ask_node(each, storing) for each in some)
-            progress.finished(part, done - kept, kept)
+            progress.finished(part, done - kept - expired, kept)
 
         async with pause.held(progress.waiting):
             for part in maps:

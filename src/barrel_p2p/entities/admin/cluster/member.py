@@ -144,13 +144,16 @@ class Member:
         return MapBackup(opened)
 
     async def _write(self, request: wire.WriteTable) -> wire.Result:
-        count = 0
+        count = expired = 0
         keys: list[bytes] = []
         async for entries in in_slices(request.entries, ENTRIES_PER_TURN):
-            kept, differing = self._table(request.name).restore(entries, overwrites=request.overwrites)
+            table = self._table(request.name)
+            wanted = table.unexpired(entries) if isinstance(table, MapBackup) else entries
+            kept, differing = table.restore(wanted, overwrites=request.overwrites)
+            expired += len(entries) - len(wanted)
             count += kept
             keys += differing
-        return wire.Result(count=count, keys=tuple(keys))
+        return wire.Result(count=count, keys=tuple(keys), expired=expired)
 
     async def _sync(self, name: str | None, sources: Sequence[str], *, flushes: bool) -> None:
         table = self._table(name)
