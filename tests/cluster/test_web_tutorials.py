@@ -198,6 +198,53 @@ def test_the_chat_goes_on_in_a_browser_while_the_node_of_its_room_is_killed(prog
 
 
 @pytest.mark.slow
+def test_the_chat_leaves_a_reader_in_place_and_says_that_its_room_is_unavailable(programs: Programs) -> None:
+    chromium = needs.program("chromium")
+    from playwright.sync_api import expect, sync_playwright
+
+    contact = {"BARREL_CONTACT_NODES": "one@127.0.0.1"}
+    programs.start("one", "chat", "barrel_p2p.cli", "start", "one@127.0.0.1", "--app", "chat:Room", **contact)
+    block_until(lambda: "is up" in programs.log("one"), 90)
+    programs.start("web", "chat", "uvicorn", "chat:app", "--port", "0", **contact)
+    url = programs.url("web")
+
+    with sync_playwright() as driver:
+        options = ["--disable-background-networking", "--disable-gpu"]
+        browser = driver.chromium.launch(executable_path=chromium, args=options).new_context()
+        browser.set_default_timeout(60_000)
+        expect.set_options(timeout=60_000)
+        ann, ben = browser.new_page(), browser.new_page()
+        ann.goto(f"{url}/?room=tea&user=ann")
+        ben.goto(f"{url}/?room=tea&user=ben")
+
+        def say(*texts: str) -> None:
+            script = "(form, texts) => texts.forEach((text) => { form.text.value = text; form.requestSubmit(); })"
+            ben.locator("#say").evaluate(script, texts)
+
+        say(*(f"line {number}" for number in range(100)))
+        expect(ann.get_by_text("line 99")).to_be_in_viewport()
+        older = ann.get_by_text("line 30")
+        older.scroll_into_view_if_needed()
+        place = older.bounding_box()
+        say("news", "more news")  # The room drops its oldest lines for them.
+        expect(ann.locator("li").last).to_have_text("ben: more news")
+        assert older.bounding_box() == place
+        ann.locator("#lines").evaluate("(list) => list.scrollTo(0, list.scrollHeight)")
+        say("the latest")
+        expect(ann.get_by_text("the latest")).to_be_in_viewport()
+
+        programs.kill("one")
+        say("anybody?")
+        ann.reload()
+        for page in (ann, ben):
+            expect(page.get_by_role("alert")).to_contain_text("The room is unavailable")
+        programs.start("one", "chat", "barrel_p2p.cli", "start", "one@127.0.0.1", "--app", "chat:Room", **contact)
+        for page in (ann, ben):
+            expect(page.locator("li").last).to_have_text("ben: anybody?")
+            expect(page.locator("#lost")).to_be_empty()
+
+
+@pytest.mark.slow
 def test_two_browsers_talk_through_channels_while_a_third_worker_is_killed(programs: Programs) -> None:
     chromium = needs.program("chromium")
     from playwright.sync_api import expect, sync_playwright

@@ -14,6 +14,7 @@ from msgspec import Struct
 from barrel_p2p import Atom
 from barrel_p2p.observe import health, services, tables
 from barrel_p2p.observe.crawl import Cluster, Snapshot
+from barrel_p2p.observe.details import detail_text
 from barrel_p2p.observe.health import Load, Trends
 from barrel_p2p.observe.tables import Row, safe_text, time_text
 from barrel_p2p.support.cuts import cut_name
@@ -74,7 +75,7 @@ class View(Struct, frozen=True):
         if not rows:
             return [verdict]
         head, *lines = _table(health.PROBLEMS[:-1], [row[:-1] for row in rows], self.rows, self.width, texts=4)
-        details = [f"  {row[-1]}" for row in rows[: self.rows]]
+        details = [f"  {detail_text(row[-1], max(self.width - 2, 1))}" for row in rows[: self.rows]]
         return [verdict, head, *chain(*zip(lines, details, strict=False)), *lines[len(details) :]]
 
     def _processes(self, snapshot: Snapshot, earlier: Snapshot, *, ours: bool) -> list[Row]:

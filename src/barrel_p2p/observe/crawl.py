@@ -206,7 +206,7 @@ _SNAPSHOT: Final = {
     "active": _NAMES, "passive": _NAMES, "eager": _NAMES, "lazy": _NAMES, "peers": _ListOf(_PEER),
     "top": _ListOf(_PROCESS), "replicas": _are_counts, "entities": _are_counts, "kinds": _ListOf(_KIND, MAX_KINDS),
     "work": _ListOf(_WORK, MAX_KINDS), "problems": _ListOf(_PROBLEM, MAX_PROBLEMS),
-    "schedules": _ListOf(_is_schedule), "services": _ListOf(_INSTANCE, MAX_METERS),
+    "schedules": _ListOf(_is_schedule), "services": _ListOf(_INSTANCE, MAX_METERS), "long_dead": _Optional(_NAMES),
 }  # fmt: skip
 _DIRECTORY: Final = {
     "members": int,

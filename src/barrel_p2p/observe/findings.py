@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from heapq import nlargest
@@ -20,12 +19,13 @@ from barrel_p2p.metrics.instruments import CALL_DURATION, CALLS, DAMAGED_ROWS
 from barrel_p2p.metrics.telemetry import Distribution, Metric
 from barrel_p2p.node.losses import Losses
 from barrel_p2p.node.node import Node
+from barrel_p2p.observe.details import detail_text, readable
 from barrel_p2p.pools.service import PoolsService
 from barrel_p2p.process.incidents import KEEP_S
 from barrel_p2p.registry.service import RegistryService, name_key
 from barrel_p2p.servers.stuck import stack_of
 from barrel_p2p.storage.embedded.service import EmbeddedStore
-from barrel_p2p.support.cuts import MAX_COMPARED, cut_name, cut_text
+from barrel_p2p.support.cuts import MAX_COMPARED, cut_name
 from barrel_p2p.support.pace import Pace
 from barrel_p2p.support.shown import shown
 from barrel_p2p.term.types import Atom
@@ -35,8 +35,7 @@ MAX_METERS: Final = 50  # services in a snapshot: those with the most calls
 MAX_META: Final = 80  # characters of an instance's metadata
 MAX_KEY: Final = 80  # characters
 MAX_DETAIL: Final = 200
-#: What ``repr`` escapes although it belongs to words and emoji: joiners, marks of direction, and the tags of flags.
-_ESCAPED_LETTER: Final = re.compile(r"\\\\|\\(?:u(200[c-f])|U(000e00[2-7][0-9a-f]))")
+OVER: Final = "no longer retried: "  # It has succeeded since, or has given up.
 
 #: The most urgent first.
 URGENCY: Final = (
@@ -93,19 +92,12 @@ def problems_of(node: Node, metrics: Mapping[str, Metric]) -> list[dict[Atom, An
         *_of_reminders(node),
     ]
     findings = ranked(found)[:MAX_PROBLEMS]
-    cut = [structs.replace(finding, detail=cut_text(_readable(finding.detail), MAX_DETAIL)) for finding in findings]
+    cut = [structs.replace(finding, detail=detail_text(finding.detail, MAX_DETAIL)) for finding in findings]
     return [{Atom(name): value for name, value in structs.asdict(finding).items()} for finding in cut]
 
 
 def _key_text(term: Any) -> str:
-    return cut_name(_readable(shown(term, MAX_COMPARED)), MAX_KEY)
-
-
-def _readable(text: str) -> str:
-    def letter(escape: re.Match[str]) -> str:
-        return chr(int(escape[escape.lastindex], 16)) if escape.lastindex else escape[0]
-
-    return _ESCAPED_LETTER.sub(letter, text)
+    return cut_name(readable(shown(term, MAX_COMPARED)), MAX_KEY)
 
 
 def _of_the_node(node: Node, metrics: Mapping[str, Metric]) -> Iterator[Finding]:
@@ -165,7 +157,8 @@ def _of_entities(node: Node) -> Iterator[Finding]:
         for each in host.health.problems():
             count = 0 if each.what == "stuck" else each.count
             key, age, quiet = _key_text(each.key.term), now - each.since, now - each.last
-            yield Finding(each.what, name, each.detail, kind, key, each.method, age, quiet, count)
+            detail = OVER + each.detail if each.is_over else each.detail
+            yield Finding(each.what, name, detail, kind, key, each.method, age, quiet, count)
 
 
 def _of_reminders(node: Node) -> Iterator[Finding]:
@@ -174,8 +167,9 @@ def _of_reminders(node: Node) -> Iterator[Finding]:
         is_schedule = each.kind.startswith(SCHEDULE)
         what = "schedule fails" if is_schedule else "reminder fails"
         subject = each.kind.removeprefix(SCHEDULE) if is_schedule else each.title.removeprefix("the reminder ")
-        subject = cut_name(_readable(subject), MAX_KEY)
-        yield Finding(what, name, each.detail, "", subject, "", now - each.since, now - each.last, each.count)
+        subject = cut_name(readable(subject), MAX_KEY)
+        detail = OVER + each.detail if each.is_over else each.detail
+        yield Finding(what, name, detail, "", subject, "", now - each.since, now - each.last, each.count)
 
 
 async def work_of(node: Node, metrics: Mapping[str, Metric], kinds: list[str], pace: Pace) -> list[dict[Atom, Any]]:
@@ -188,7 +182,7 @@ async def work_of(node: Node, metrics: Mapping[str, Metric], kinds: list[str], p
         calls[kind] += int(count)
         rejected[kind] += int(count) if outcome == "shed" else 0
         errors[kind] += 0 if outcome in ("ok", "refused") else int(count)  # A refusal is an answer of the program.
-    kinds = [*kinds, *sorted((+rejected).keys() - set(kinds))]  # A node also rejects calls of kinds that it only calls.
+    kinds = [*kinds, *sorted((+errors).keys() - set(kinds))]  # A node also counts errors of kinds that it only calls.
     durations: dict[str, list[Distribution]] = {kind: [] for kind in kinds if len(kind) < 256}  # as an atom
     for (kind, _), distribution in metrics[CALL_DURATION.name].series.items():
         if kind in durations and isinstance(distribution, Distribution):

@@ -34,11 +34,12 @@ _SHARED: Final = (*_LOST_NODES, "vanished", "unreachable", "reminder fails", "sc
 _ABSENCES: Final = ("missing", "failed", "dead", "silent", "no answer", "unreachable")  # Each explains those after it.
 _HOST_OF: Final = "host of "
 _HOSTS: Final = {
-    "missing": ("missing", "start it, or see `barrel entities forget-host`"),
+    "missing": ("missing", "start it again, with its data directory"),
     "unreachable": ("unreachable", "it runs, but another host can't reach it"),
     "failing": ("disk fails", "its disk refuses writes"),
     "joining": ("behind", "it copies the saved states"),
 }
+_IF_GONE: Final = ". If its disk is gone for good, see `barrel entities forget-host`"  # That can lose states.
 
 
 # --- problems ---------------------------------------------------------------------------------------------------------
@@ -91,8 +92,11 @@ def _of_hosts(now: Cluster) -> Iterator[Finding]:
     for kind, host, _, status in tables.hosts(now):
         if status in _HOSTS:
             kinds.setdefault((host, status), []).append(kind)
+    long_dead = {host for snapshot in now.seen.values() for host in snapshot.get("long_dead", ())}
     for (host, status), some in kinds.items():
         what, detail = _HOSTS[status]
+        if what == "missing" and host in long_dead:
+            detail += _IF_GONE
         yield Finding(what, host, detail, subject=f"{_HOST_OF}{', '.join(some)}")
 
 

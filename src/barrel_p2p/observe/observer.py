@@ -33,6 +33,7 @@ from barrel_p2p.process.reasons import OURS
 from barrel_p2p.process.stacks import waits_at
 from barrel_p2p.registry.state import Service, is_internal
 from barrel_p2p.replication.service import Replication
+from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.support.cuts import cut_name, cut_text
 from barrel_p2p.support.pace import PROCESSES_PER_PIECE, Pace
 from barrel_p2p.support.shown import name_text, shown
@@ -158,6 +159,7 @@ class Observer:
             replicas={Atom(name): size for name, size in islice(node._service(Replication).sizes.items(), MAX_PEERS)},
             entities={Atom(kind): len(keys) for kind, keys in running.items()},
             kinds=[self._kind(kind, running[kind]) for kind in sorted(running)[:MAX_KINDS]],
+            long_dead=self._long_dead(),
             work=work[:MAX_KINDS],
             services=services_of(node),
             problems=problems_of(node, metrics),
@@ -165,6 +167,11 @@ class Observer:
             peers=[_peer(channel) for channel in islice(node._kernel.connections.channels.values(), MAX_PEERS)],
             top=top,
         )
+
+    def _long_dead(self) -> list[Atom]:
+        now = self._node._kernel.now()
+        stores = self._node._service(EmbeddedStore).kinds.values()
+        return sorted({Atom(name) for store in stores for name in store.machine.long_dead(now)})[:MAX_HOSTS]
 
     def _kind(self, kind: str, keys: list[Any]) -> tuple[Atom, list[str], list[tuple[Atom, Atom, bool]]]:
         hosts = sorted(self._node._service(StateAdmin).hosts(kind), key=lambda host: host.status == "up")

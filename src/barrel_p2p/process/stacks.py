@@ -1,14 +1,16 @@
-"""Says where a coroutine waits. ``Task.get_stack`` gives only the outermost frame."""
+"""Says where a coroutine waits, or has crashed. ``Task.get_stack`` gives only the outermost frame."""
 
 from __future__ import annotations
 
 import gc
+import os
+import traceback
 from collections.abc import Iterator
 from types import FrameType
 from typing import Any, Final
 
-from barrel_p2p.process.reasons import MAX_FRAMES, OURS, is_pythons
-from barrel_p2p.support.shown import printable
+from barrel_p2p.process.reasons import MAX_FRAMES, OURS, is_pythons, ungrouped
+from barrel_p2p.support.shown import printable, shown
 
 #: These awaitables have no attribute that leads to their async generator. It is the first object that they refer to.
 _GENERATOR_STEPS: Final = ("anext_awaitable", "async_generator_asend", "async_generator_athrow")
@@ -22,6 +24,20 @@ def waits_at(awaited: Any) -> list[str]:
         if not file.startswith(OURS) and not is_pythons(file):
             places.append(printable(f"{file}:{frame.f_lineno} in {frame.f_code.co_qualname}"))
     return places[-MAX_FRAMES:]
+
+
+def error_text(error: BaseException) -> str:
+    """An exception with its file and line. A line of the program says more than one of a package that it uses."""
+    places = []
+    for frame, line in traceback.walk_tb(ungrouped(error).__traceback__):
+        file = frame.f_code.co_filename
+        if not file.startswith(OURS) and not is_pythons(file):
+            places.append((file, line, frame.f_code.co_name))
+    if not places:
+        return printable(shown(error))
+    own = [place for place in places if "site-packages" not in place[0]]
+    file, line, function = (own or places)[-1]
+    return printable(f"{shown(error)} ({os.path.basename(file)}:{line} in {function})")
 
 
 def waits_for_task_group(awaited: Any) -> bool:

@@ -32,11 +32,10 @@ from barrel_p2p.errors import Exit, Refused
 from barrel_p2p.process.crash_context import take_crash_context
 from barrel_p2p.process.process import DEAD, EXITING, RUNNING
 from barrel_p2p.process.reasons import KILLED, NORMAL, UNWINDING, reason_of, ungrouped, user_traceback
-from barrel_p2p.process.stacks import stack_text, waits_for_task_group
+from barrel_p2p.process.stacks import error_text, stack_text, waits_for_task_group
 from barrel_p2p.process.subject import BLOCKING_ADVICE, Subject, fields_of
 from barrel_p2p.support.clock import keeps_real_time
 from barrel_p2p.support.reason_text import ReasonText
-from barrel_p2p.support.shown import shown
 from barrel_p2p.support.signal_exit import is_from_signal_handler
 
 if TYPE_CHECKING:
@@ -249,7 +248,7 @@ class Steps:
                 text = "process %s crashed: %r"
                 take_crash_context().run(logger.error, text, process, error, exc_info=user_traceback(error))
                 function = getattr(process.coro, "__qualname__", "a process")
-                process.runtime.incidents.add("crashing", str(process.name or function), shown(error))
+                process.runtime.incidents.add("crashing", str(process.name or function), error_text(error))
             self._finish(reason_of(error))
             return
         if isinstance(error, asyncio.CancelledError):

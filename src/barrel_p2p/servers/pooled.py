@@ -25,6 +25,7 @@ from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import is_orderly, user_traceback
 from barrel_p2p.process.runtime import Runtime
+from barrel_p2p.process.stacks import error_text
 from barrel_p2p.servers.callers import PAUSE_TURNS, alias_of_call, is_call, monitor_of
 from barrel_p2p.servers.method_calls import lacks_method
 from barrel_p2p.servers.results import NOREPLY, Stop
@@ -187,11 +188,10 @@ class PooledLoop(ServerLoop):
         if isinstance(error, Exit) or not self.survives(callback):  # The server ends.
             super()._log(callback, about, error)
             return
-        detail = shown(error)
         request = request_text(about)
-        text = f"{self.server._title} {self.process} failed in {callback}({request}), and continues: {detail}"
+        text = f"{self.server._title} {self.process} failed in {callback}({request}), and continues: {shown(error)}"
         self._errors.log(_cause_of(error), text, exc_info=user_traceback(error))
-        self.process.runtime.incidents.add("crashing", self._subject(), detail, self._method_name(about))
+        self.process.runtime.incidents.add("crashing", self._subject(), error_text(error), self._method_name(about))
 
     def _report_crash(self, detail: str) -> None:
         self.process.runtime.incidents.add("crashing", self._subject(), detail)

@@ -31,9 +31,10 @@ from barrel_p2p.web.watch import Watch
 
 PAGE: Final = Path(__file__).parent / "page"
 NEEDS_TOKEN: Final = (
-    "the page needs its token: open the link that `barrel dashboard` prints. A program sets the token with "
-    "web.app(node, token=...), and the page is then at TOKEN/\n"
+    "the page needs its token: open the link that `barrel dashboard` prints. That link changes at each start, unless "
+    "you pass --token-file. A program sets the token with web.app(node, token=...), and the page is then at TOKEN/\n"
 )
+WRONG_TOKEN: Final = {"Barrel-Token": "wrong"}  # By this header, an open page tells our refusal from that of a proxy.
 PROBES: Final = ("/healthz", "/readyz")  # Probes use any host name.
 IS_KNOWN_HOST: Final = "barrel_p2p.is_known_host"  # a key in the scope of a request
 HEADERS: Final = {
@@ -62,7 +63,7 @@ def _behind(token: str, page: ASGIApp) -> ASGIApp:
 
     async def check(scope: Scope, receive: Receive, send: Send) -> None:
         is_right = hmac.compare_digest(scope["path_params"]["token"].encode(errors="replace"), token.encode())
-        answer = page if is_right else PlainTextResponse(NEEDS_TOKEN, 403)
+        answer = page if is_right else PlainTextResponse(NEEDS_TOKEN, 403, WRONG_TOKEN)
         await answer(scope, receive, send)
 
     return check

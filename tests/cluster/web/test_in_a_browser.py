@@ -2,6 +2,8 @@
 
 import asyncio
 import re
+import signal
+import subprocess
 from contextlib import asynccontextmanager, suppress
 
 import pytest
@@ -12,6 +14,7 @@ from barrel_p2p import (
     Entity,
     GenServer,
     Node,
+    attempt,
     call,
     client,
     export_observer,
@@ -19,9 +22,15 @@ from barrel_p2p import (
     via,
     web,
 )
+from barrel_p2p.entities.admin.service import StateAdmin
+from barrel_p2p.storage.embedded.roster import plan
 from barrel_p2p.web import watch
 from harness import needs
-from harness.cluster import COOKIE
+from harness.cli.shell import BARREL, Shell
+from harness.cluster import COOKIE, ask
+from harness.internals import service_of
+from harness.member import Tally
+from harness.net.ports import reserve_port
 from harness.waiting import until
 from harness.web.asgi import PAGE, TOKEN
 from harness.web.proxy import Proxy
@@ -29,6 +38,7 @@ from harness.web.proxy import Proxy
 pytestmark = pytest.mark.slow
 
 POOL = via("pool", "work")
+FLAGS = ["--disable-background-networking", "--disable-gpu"]
 PHONE = {"width": 360, "height": 700}
 PERSIAN = "می\u200cخواهم"
 FAMILY = "👨\u200d👩\u200d👧"
@@ -48,6 +58,26 @@ class Account(Entity):
     @method
     async def bill(self, why: str = "no card") -> None:
         raise ValueError(why)
+
+
+class Invoice(Entity):
+    kind = "invoice"
+
+    async def init(self, key):
+        if key == "broken":
+            raise LookupError("no such customer " * 30)
+
+    @method
+    async def send(self) -> None:
+        await self.remind_after("dun", 0)
+
+    async def handle_reminder(self, name):
+        fail_once()
+
+
+def fail_once(*_):
+    if attempt() == 1:
+        raise ConnectionError("the mail server is down")
 
 
 async def bill(node, key, *why):
@@ -74,8 +104,7 @@ async def dashboard(node, **options):
     await until(lambda: server.started)
     try:
         async with async_playwright() as driver:
-            flags = ["--disable-background-networking", "--disable-gpu"]
-            browser = await driver.chromium.launch(executable_path=chromium, args=flags)
+            browser = await driver.chromium.launch(executable_path=chromium, args=FLAGS)
             page = await browser.new_page(reduced_motion="reduce", **options)
             page.set_default_timeout(60_000)
             errors = []
@@ -226,6 +255,115 @@ async def test_the_focus_and_a_selection_outlive_refreshes(alice):
         assert await page.evaluate("String(getSelection())") == selected
         await page.locator("#verdict").click()
         await expect(ann).to_contain_text("later error")
+
+
+async def test_a_number_that_a_selection_holds_is_marked_as_old(alice):
+    alice.entities.register(Account)
+    await bill(alice, "ann")
+    async with dashboard(alice) as (page, _):
+        times = page.locator("#problems tr:has(.crashing) .times")
+        mark = "(cell) => getComputedStyle(cell, '::after').content"
+        await times.evaluate("(cell) => getSelection().setBaseAndExtent(cell.firstChild, 0, cell.firstChild, 1)")
+        await bill(alice, "ann", "later error")
+        await expect(page.locator("#problems")).to_contain_text("later error")
+        assert (await times.inner_text(), await times.evaluate(mark)) == ("1", '" (old)"')
+        assert await page.evaluate("String(getSelection())") == "1"
+        await page.locator("#verdict").click()
+        await expect(times).to_have_text("2")
+        assert await times.evaluate(mark) == "none"
+
+
+async def test_a_reminder_that_has_given_up_stays_listed_with_its_error(alice):
+    alice.entities.register(Invoice)
+    alice.reminders.handle("mail", fail_once)
+    await Invoice.ref("i-4", alice, timeout=60).send()
+    await alice.reminders.remind_after(("mail", "m-7"), 0)
+    async with dashboard(alice) as (page, _):
+        for key in ("'i-4'", "'m-7'"):
+            row = page.locator("#problems tr:has(.reminder-fails)").filter(has_text=key)
+            await expect(row).to_contain_text(
+                re.compile(r"no longer retried.*server is down.*py:\d+ in fail_once")
+            )
+
+
+async def test_calls_that_fail_in_init_are_errors_and_a_crash_shows_its_line(alice):
+    alice.entities.register(Invoice)
+    pid = await Worker.start(node=alice)
+    with pytest.raises(CallError):
+        await call(pid, "no number", 60, node=alice)
+
+    async def keep_calling():
+        while True:
+            with suppress(CallError):
+                await Invoice.ref("broken", alice, timeout=60).send()
+            await asyncio.sleep(0.05)
+
+    calling = asyncio.create_task(keep_calling())
+    async with dashboard(alice) as (page, _):
+        for error, function in (("LookupError", "init"), ("TypeError", "handle_call")):
+            detail = page.locator("#problems tr:has(.crashing) .detail").filter(has_text=error)
+            await expect(detail).to_contain_text(re.compile(rf"\(test_in_a_browser.py:\d+ in {function}\)"))
+        rates = page.locator("#entities .plotted span")
+        await expect(rates).to_have_text([re.compile("[1-9]"), re.compile("[1-9]"), "-"])
+    calling.cancel()
+
+
+async def test_no_text_advises_what_only_a_programmer_can_do(alice, caplog):
+    class Relay(GenServer):
+        async def handle_call(self, request, from_):
+            await call(POOL, 60, 0.01)
+
+    await Worker.start(name=POOL, node=alice)
+    with pytest.raises(CallError):
+        await call(await Relay.start(node=alice), "go", 60, node=alice)
+    assert "pass timeout=" in caplog.text
+    async with dashboard(alice) as (page, _):
+        for what in ("calls-fail", "crashing"):
+            await expect(page.locator(f"#problems tr:has(.{what})").first).to_contain_text("within 0.01 s")
+        assert "timeout=" not in await page.locator("main").inner_text()
+
+
+async def test_only_a_host_that_stays_away_gets_the_advice_to_forget_it(cluster, monkeypatch):
+    alice = await cluster.node("alice")
+    alice.entities.register(Tally)
+    others = [await cluster.member(name, contact_nodes=[alice.name]) for name in ("bob", "eve")]
+    for member in others:
+        await ask(alice, member.name, "host_tallies")
+    await Tally.ref("ann", alice, timeout=60).add()
+    await until(lambda: sum(host.votes for host in service_of(alice, StateAdmin).hosts("tally")) == 3, 60)
+    async with dashboard(alice) as (page, _):
+        await asyncio.gather(*(member.kill() for member in others))
+        rows = page.locator("#problems tr:has(.missing)")
+        await expect(rows).to_contain_text(["start it again"] * 2)
+        assert "forget-host" not in await page.locator("main").inner_text()
+        monkeypatch.setattr(plan, "GONE_S", 0.0)
+        await expect(rows.first).to_contain_text("forget-host")
+
+
+async def test_an_open_page_says_that_a_restart_of_the_command_has_changed_its_link(tmp_path):
+    chromium = needs.program("chromium")
+    from playwright.async_api import async_playwright
+
+    words = [*BARREL, "dashboard", "bob@127.0.0.1", "--port", str(reserve_port()), "--no-browser"]
+
+    def start():
+        shell.nodes.append(subprocess.Popen(words, cwd=tmp_path, env=shell.environ, stdout=subprocess.PIPE, text=True))
+        return re.search(r"http://\S+", shell.nodes[-1].stdout.readline())[0]
+
+    with Shell(tmp_path) as shell:
+        shell.start("bob@127.0.0.1", "--observable")
+        async with async_playwright() as driver:
+            browser = await driver.chromium.launch(executable_path=chromium, args=FLAGS)
+            page = await browser.new_page()
+            await page.route("**/plotly.min.js", lambda route: route.abort())
+            await page.goto(start(), timeout=60_000)
+            await expect(page.locator("#state")).to_have_text("live")
+            shell.stop(signal.SIGINT)
+            start()
+            await expect(page.locator("#why")).to_contain_text(re.compile("link has changed.*--token-file"))
+            await page.reload()
+            await expect(page.locator("body")).to_contain_text("--token-file")
+            await browser.close()
 
 
 async def test_a_phone_shows_names_as_they_are_and_keeps_the_numbers_in_view(cluster):

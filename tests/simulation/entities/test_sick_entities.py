@@ -131,6 +131,7 @@ async def test_calls_are_counted_by_method_and_outcome(world):
         ("add", "ok"): 2,
         ("add", "refused"): 1,
         ("add", "dropped"): 1,
+        ("init", "crashed"): 1,
         ("watch", "ok"): 1,
         ("watch", "crashed"): 1,
         ("store", "ok"): 1,
@@ -223,15 +224,26 @@ async def test_an_overloaded_entity_is_listed(world):
 
 
 @story
-async def test_a_failing_reminder_is_listed_until_it_succeeds(world):
+async def test_a_failing_reminder_stays_listed_after_it_has_returned(world):
     (host,) = await hosts_of(world)
     await ask(host, "ann", "remind")
     await world.until(lambda: series(host, "reminder.failures").get(("account",), 0) >= 2)
     assert set(problems(host)) == {("reminder fails", "ann", "handle_reminder")}
     assert "account 'ann' failed in handle_reminder('dun'): ConnectionError('the bank is down')" in lines(world)
     Account.bank_is_down = False
-    await world.until(lambda: not problems(host))
+    await world.until(lambda: all(each.is_over for each in problems(host).values()))
     assert series(host, "reminder.delay")["account",].count >= 3
+    await asyncio.sleep(300)
+    assert set(problems(host)) == {("reminder fails", "ann", "handle_reminder")}
+    await asyncio.sleep(LISTED_S - 300)
+    assert not problems(host)
+
+
+@story
+async def test_each_call_that_fails_in_init_is_counted_once(world):
+    hosts = await hosts_of(world, 2)
+    await asyncio.gather(*(ask(host, "fails in init", "store") for host in hosts for _ in range(5)))
+    assert sum(series(host, "calls").get(("account", "init", "crashed"), 0) for host in hosts) == 10
 
 
 @pytest.mark.slow

@@ -8,10 +8,11 @@ from typing import Any, Final
 from msgspec import Struct
 
 from barrel_p2p.cluster.reminders.runs import Run
+from barrel_p2p.process.incidents import KEEP_S
+from barrel_p2p.process.stacks import error_text
 from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.clock import Clock
 from barrel_p2p.support.reason_text import reason_text
-from barrel_p2p.support.shown import shown
 
 MAX_FAILURES: Final = 100  # Those that have been quiet longest go first.
 OVERDUE_S: Final = 60.0  # A retry that is so late has moved to another node, or was cancelled.
@@ -28,10 +29,11 @@ class Failure(Struct):
     last: float
     until: float
     count: int
+    is_over: bool = False  # A later run has returned.
 
 
 class Failures:
-    """The reminders and schedules whose last run has failed."""
+    """The reminders and schedules that have failed lately. They stay listed, because a retry may just give up."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -40,18 +42,20 @@ class Failures:
     def ended(self, run: Run, title: str, why: Any) -> None:
         """``why`` is the exception or the exit reason of a run that has failed, or else None."""
         if why is None:
-            self._failures.pop(run.job.index, None)
+            if failure := self._failures.get(run.job.index):
+                failure.is_over = True
+                failure.until = failure.last + KEEP_S
         elif isinstance(why, BaseException):
-            self.add(run, title, shown(why, MAX_TEXT))
+            self.add(run, title, error_text(why))
         else:
             self.add(run, title, reason_text(why, MAX_TEXT))
 
     def add(self, run: Run, title: str, detail: str) -> None:
         earlier = self._failures.get(run.job.index)
         now = self._clock.now()
-        until = now + run.backoff_s + OVERDUE_S
+        until = now + max(run.backoff_s + OVERDUE_S, KEEP_S)
         failure = Failure(run.job.kind, title, detail, since=now, last=now, until=until, count=1)
-        if earlier is not None:
+        if earlier is not None and not (earlier.is_over and earlier.until < now):
             failure.since = earlier.since
             failure.count += earlier.count
         put_newest(self._failures, run.job.index, failure, MAX_FAILURES)

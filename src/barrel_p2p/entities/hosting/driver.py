@@ -36,6 +36,7 @@ from barrel_p2p.entities.reminders.waking import Waking
 from barrel_p2p.entities.routing.probes import Pongs
 from barrel_p2p.entities.routing.router import Router
 from barrel_p2p.entities.routing.routes import Moved
+from barrel_p2p.entities.wire import FAILED as START_FAILED
 from barrel_p2p.entities.wire import FOUND, OVERLOADED, SendTo
 from barrel_p2p.errors import DecodeError, StateUnavailable
 from barrel_p2p.migrations.entity_reminders import MakeMigration
@@ -166,6 +167,8 @@ class HostDriver(Driver):
                 if message[0] == OVERLOADED:
                     _, keys, _ = message
                     self.health.starts_refused(keys)
+                elif message[0] == START_FAILED:
+                    self.health.caller_failed()
                 self._send(peer, message)
                 if self.notices.slow and message[0] == FOUND:
                     self.notices.tell(peer, Key(message[1]))

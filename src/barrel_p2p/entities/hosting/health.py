@@ -26,7 +26,7 @@ from barrel_p2p.errors import CallTimeout, NodeDown, NoProc, Refused
 from barrel_p2p.metrics import instruments
 from barrel_p2p.metrics.telemetry import Buckets, Values
 from barrel_p2p.process.reasons import is_orderly, user_traceback
-from barrel_p2p.process.stacks import waits_at
+from barrel_p2p.process.stacks import error_text, waits_at
 from barrel_p2p.process.subject import BLOCKING_ADVICE, Subject
 from barrel_p2p.process.traced import Span, is_left_by_reader
 from barrel_p2p.servers.methods import Method, methods_of
@@ -304,7 +304,11 @@ class Health:
     def not_started(self, key: Key, text: str, error: BaseException, *, has_trace: bool = True) -> None:
         detail = text_of(error) if has_trace else printable(str(error))
         line = Line(logging.ERROR, f"{text}: %s", (detail,), _cause(error), has_trace and user_traceback(error))
-        self.report("crashing", key, INIT, detail, line)
+        self.report("crashing", key, INIT, error_text(error) if has_trace else detail, line)
+
+    def caller_failed(self) -> None:
+        """A node hears that a start has failed. If several of its calls have waited, it counts the others itself."""
+        self._telemetry.count(instruments.CALLS, self.kind, INIT, "crashed")
 
     def starts_refused(self, terms: list[Any]) -> None:
         """The host has more starts than it can do in time."""
@@ -334,7 +338,7 @@ class Health:
         where = f"{type(entity.server).__name__}.{method}"
         arguments = (where, detail, message_text(about))
         line = Line(logging.ERROR, f"{verb} in %s: %s. It handled %s", arguments, cause, trace)
-        self.report("crashing", activity.key, method, detail, line)
+        self.report("crashing", activity.key, method, detail if trace is None else error_text(why), line)
 
     def ended(self, activity: Activity, reason: Any, *, is_expected: bool) -> None:
         """A process has ended. An exit signal or a full mailbox ends it without an exception in a callback."""
@@ -371,7 +375,7 @@ class Health:
         trace = user_traceback(error) if has_trace and not isinstance(error, Refused) else None
         arguments = (text_of(name), printable(shown(error)))
         line = Line(logging.ERROR, "failed in handle_reminder(%s): %s", arguments, (name, _cause(error)), trace)
-        self.report("reminder fails", key, REMINDER, f"{text_of(name)}: {text_of(error)}", line, name=name)
+        self.report("reminder fails", key, REMINDER, f"{text_of(name)}: {error_text(error)}", line, name=name)
 
     def reminder_crashed(self, key: Key, name: str, reminder: Reminder) -> None:
         """This host has counted an attempt that has ended with another host."""
@@ -394,8 +398,12 @@ class Health:
             return all(map(self.is_caused_by_stop, error.exceptions))
         return self._is_stopping and isinstance(error, (CallTimeout, NodeDown, NoProc))
 
+    def reminder_ended(self, key: Key, name: str) -> None:
+        """A reminder has returned, or its entity has cancelled it. It may have given up, so a failure stays listed."""
+        self._problems.end("reminder fails", key, REMINDER, name=name)
+
     def reminder_done(self, key: Key, name: str) -> None:
-        """A reminder has succeeded, or was cancelled."""
+        """A reminder is no longer stored."""
         self._problems.solved("reminder fails", key, REMINDER, name=name)
 
     # --- what is wrong ------------------------------------------------------------------------------------------------

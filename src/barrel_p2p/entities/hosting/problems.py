@@ -37,6 +37,7 @@ class Problem(Struct):
     since: float
     last: float
     count: int = 1
+    is_over: bool = False  # It won't occur again, but stays listed.
 
 
 class Line(Struct):
@@ -71,15 +72,22 @@ class Problems:
         problem.detail = detail
         problem.last = now
         problem.count += 1
+        problem.is_over = False
         put_newest(listed, id, problem, MAX_LISTED)
         self._timers.ensure("period", PERIOD_S, self._end_period)
 
+    def end(self, what: What, key: Key, method: str, *, name: str | None = None) -> None:
+        if problem := self._listed.get(what, {}).get((key.id, method, name)):
+            problem.is_over = True
+
     def solved(self, what: What, key: Key, method: str, *, name: str | None = None) -> None:
-        if listed := self._listed.get(what):
-            listed.pop((key.id, method, name), None)
+        """Unlist a problem, unless it has ended by itself before."""
+        if self.has(what, key, method, name=name):
+            del self._listed[what][key.id, method, name]
 
     def has(self, what: What, key: Key, method: str, *, name: str | None = None) -> bool:
-        return (key.id, method, name) in self._listed.get(what, ())
+        problem = self._listed.get(what, {}).get((key.id, method, name))
+        return problem is not None and not problem.is_over
 
     def listed(self) -> list[Problem]:
         oldest = self._clock.now() - LISTED_S

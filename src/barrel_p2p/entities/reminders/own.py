@@ -59,6 +59,8 @@ class Health(Protocol):
     def reminder_late(self, key: Key, name: str, seconds: float, /) -> None: ...
     def reminder_failed(self, key: Key, name: str, error: BarrelError, /, *, has_trace: bool = ...) -> None: ...
     def reminder_crashed(self, key: Key, name: str, reminder: Reminder, /) -> None: ...
+    def reminder_ended(self, key: Key, name: str, /) -> None: ...
+
     def reminder_done(self, key: Key, name: str, /) -> None: ...
 
 
@@ -144,7 +146,7 @@ class OwnReminders:
         if self._migration.is_pending:
             await self._migration.move(entity.key, name, entity.write)
         await entity.change(lambda record: record.without_reminder(name))
-        self._health.reminder_done(entity.key, name)
+        self._health.reminder_ended(entity.key, name)
 
     def own_record(self, entity: EntityProcess) -> Record | None:
         """The stored record, if the process has set a reminder that it may run at once. Waking it needs no read."""
@@ -238,7 +240,7 @@ class OwnReminders:
             return self._refuse(entity, name, error)
         finally:
             del self._running[entity]
-        self._health.reminder_done(entity.key, name)
+        self._health.reminder_ended(entity.key, name)
         return Stop(result.reason, DONE) if isinstance(result, Stop) else DONE
 
     async def _try(self, entity: Reminded, attempt: _Attempt) -> Any:

@@ -51,6 +51,11 @@ class CallFailures:
                 self._telemetry.count(CALL_FAILURES, label, _CANCELLED)
             raise
 
+    def count_failed_start(self, kind: str, waiting: int) -> None:
+        """The host has counted one call. It doesn't know how many more have waited here."""
+        if waiting > 1:
+            self._telemetry.count(CALLS, kind, "init", "crashed", by=waiting - 1)
+
     def count_shed(self, kind: str, *, is_running: bool, count: int = 1) -> None:
         """Count calls that this node hasn't sent, because of an overload."""
         self._telemetry.count(CALLS, kind, "handle_call" if is_running else "init", "shed", by=count)

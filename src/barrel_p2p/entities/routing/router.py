@@ -372,8 +372,10 @@ class Router(Driver, Resolver):
                 self._send(kind, to.peer, to.message)
             case routes.Deliver(kind, key, pid, item):
                 self._deliver(kind, key, pid, item)
-            case routes.Fail(kind, key, item, node, reason):
-                self._fail(kind, key, item, node, reason)
+            case routes.Fail(kind, key, items, node, reason):
+                self._failures.count_failed_start(kind, len(items))
+                for item in items:
+                    self._fail(kind, key, item, node, reason)
             case routes.Refuse(kind, key, item) if isinstance(item, asyncio.Future) and not item.done():
                 item.set_exception(self.rejection((kind, key.id), entity(kind, key.term)))
 

@@ -130,7 +130,7 @@ class Fail(Struct, frozen=True):
 
     kind: str
     key: Key
-    item: Any
+    items: list[Any]
     node: Atom
     reason: Any
 
@@ -299,7 +299,7 @@ class Routes(TableMachine[Event, Action]):
         elif what == FAILED:
             search = self._end(id)
             if search is not None:
-                self._out += [Fail(search.kind, search.key, item, event.peer, detail) for item in search.items]
+                self._out.append(Fail(search.kind, search.key, list(search.items), event.peer, detail))
         elif what == WAITS:
             self._reasons.pop(id, None)
             if len(self._reasons) < MAX_PIDS:

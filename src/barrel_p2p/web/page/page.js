@@ -5,6 +5,7 @@ const PAUSE_MS = 2000;
 const FIRST_PAUSE_MS = 600; // rates need two looks
 const PATIENCE_MS = 6000; // for an answer. With the pause, lost contact shows within ten seconds.
 const STALE_MS = 1000 * document.body.dataset.staleS;
+const NEW_LINK = "The link has changed: open the new one. With --token-file, barrel dashboard keeps its link.";
 const graph = document.getElementById("graph");
 const detail = document.getElementById("detail");
 
@@ -37,6 +38,7 @@ async function fetchPage(controller) {
   const limit = setTimeout(() => controller.abort(), PATIENCE_MS);
   try {
     const answer = await fetch(location.href, { signal: controller.signal, cache: "no-store" });
+    if (answer.headers.has("Barrel-Token")) return { failure: NEW_LINK };
     const page = new DOMParser().parseFromString(await answer.text(), "text/html");
     if (page.body.dataset.staleS) return { page };
     return { failure: `Status ${answer.status} came in place of the dashboard.` }; // The text may be that of a proxy.
@@ -98,6 +100,7 @@ function update(part, fresh) {
 }
 
 function updateChildren(parent, fresh) {
+  parent.classList.toggle("old", false);
   const before = [...parent.childNodes];
   const unused = new Map();
   for (const child of before) unused.set(keyOf(child), [...(unused.get(keyOf(child)) ?? []), child]);
@@ -124,6 +127,7 @@ function updated(node, fresh) {
   if (node.isEqualNode(fresh)) return node;
   if (node.nodeType !== Node.ELEMENT_NODE) {
     if (!isSelected(node)) node.data = fresh.data;
+    else if (node.data.trim() !== fresh.data.trim()) node.parentNode.classList.add("old");
     return node;
   }
   for (const name of node.getAttributeNames()) if (!fresh.hasAttribute(name)) node.removeAttribute(name);

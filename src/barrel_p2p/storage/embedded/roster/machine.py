@@ -134,6 +134,11 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         roster = self.roster
         return roster is not None and self.record.voter_id in roster.present.voter_ids()
 
+    def long_dead(self, now: float) -> list[str]:
+        """The voters that have had their time to return, but are still in the roster."""
+        voters = () if self.record.roster is None else self.record.roster.voters()
+        return [voter.name for voter in voters if now - self._dead_since.get(voter.voter_id, now) > plan.GONE_S]
+
     def is_given_up(self, voter: Voter) -> bool:
         """Whether a change goes on without a voter, even if it may have the only whole copy of a state.
 
