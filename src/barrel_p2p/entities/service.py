@@ -19,6 +19,7 @@ from barrel_p2p.entities.hosting.driver import HostDriver, leave
 from barrel_p2p.entities.hosts.initialization import Initialization
 from barrel_p2p.entities.hosts.probes import StoreProbe
 from barrel_p2p.entities.hosts.table import CLUSTER, HostTable, Opinion, host_service
+from barrel_p2p.entities.hosts.unhosted import UnhostedKinds
 from barrel_p2p.entities.keys import next_owner, owners_of
 from barrel_p2p.entities.options import KindOptions
 from barrel_p2p.entities.record.schema import has_atomic_methods, may_need_state
@@ -92,6 +93,7 @@ class EntitiesService(PeerListener, NodeService):
         self._once = OnceLog(log)
         self._joins = Timers(context)  # They delay what this node tells the registry.
         self._router = Router(context, self.owner, self.send, self._why_not)
+        self.unhosted = UnhostedKinds(context, self._known, self._has_host)
         registry.watch_internal(self._services_changed)
         self.table = HostTable(
             context,
@@ -110,6 +112,9 @@ class EntitiesService(PeerListener, NodeService):
         observe(ENTITIES_WANTED, lambda: [((host.kind,), host.machine.count_wanted()) for host in hosts])
         observe(CALLS, lambda: [series for host in hosts for series in host.health.ok_calls()])
         observe(STUCK, lambda: [((host.kind,), host.health.count_stuck()) for host in hosts])
+
+    def start(self) -> None:
+        self.unhosted.start()
 
     def host(self, kind: str, server: Callable[[], GenServer], options: KindOptions) -> None:
         """Begin to run the entities of a kind. ``Entities.register`` has checked the arguments."""
@@ -256,6 +261,7 @@ class EntitiesService(PeerListener, NodeService):
             await host.close()
 
     async def _stop_probes(self) -> None:
+        await self.unhosted.stop()
         for probe in (self.table.path_detector, *(host.store_probe for host in self.hosts.values())):
             await probe.stop()
 
@@ -292,7 +298,11 @@ class EntitiesService(PeerListener, NodeService):
             text += ". If you have, this node can't know, because it has joined no cluster: give it contact_nodes"
         return text
 
+    def _has_host(self, kind: str) -> bool:
+        return kind in self.hosts or bool(self.table.living(kind))
+
     def _hosts_changed(self) -> None:
+        self.unhosted.hosts_changed()
         self.table.refresh(list(self.hosts), self._apply)
         self._router.tell(Moved())
 
@@ -320,6 +330,7 @@ class EntitiesService(PeerListener, NodeService):
     def _note_holders(self, name: Atom) -> None:
         holders = [service.node for service in self._registry.lookup(name) if not self.table.is_foreign(service)]
         self._stores.note_holders(name.removeprefix(STATES), holders)
+        self.unhosted.hosts_changed()
 
     # --- messages -----------------------------------------------------------------------------------------------------
 

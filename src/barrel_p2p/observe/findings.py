@@ -39,9 +39,9 @@ OVER: Final = "no longer retried: "  # It has succeeded since, or has given up.
 
 #: The most urgent first.
 URGENCY: Final = (
-    "no answer", "vanished", "dead", "silent", "failed", "missing", "unreachable", "disk fails", "damaged", "unready",
-    "stuck", "crashing", "restarting", "calls fail", "rejected", "reminder fails", "schedule fails", "overloaded",
-    "blocking", "behind", "slow loop", "long mailbox", "busy link", "bad data", "reminder late",
+    "no answer", "vanished", "dead", "silent", "failed", "missing", "no host", "unreachable", "disk fails", "damaged",
+    "unready", "stuck", "crashing", "restarting", "calls fail", "rejected", "reminder fails", "schedule fails",
+    "overloaded", "blocking", "behind", "slow loop", "long mailbox", "busy link", "bad data", "reminder late",
 )  # fmt: skip
 
 
@@ -153,7 +153,10 @@ def _of_processes(node: Node) -> Iterator[Finding]:
 
 def _of_entities(node: Node) -> Iterator[Finding]:
     name, now = str(node.name), node._kernel.now()
-    for kind, host in node._service(EntitiesService).hosts.items():
+    entities = node._service(EntitiesService)
+    for absence in entities.unhosted.listed():
+        yield Finding("no host", name, f"it {absence.text()}", absence.kind, age=now - absence.since)
+    for kind, host in entities.hosts.items():
         for each in host.health.problems():
             count = 0 if each.what == "stuck" else each.count
             key, age, quiet = _key_text(each.key.term), now - each.since, now - each.last

@@ -30,7 +30,7 @@ KEYS: Final = ("BUSIEST KEYS", "NODE", "MSG/S")
 
 _LOST_NODES: Final = ("silent", "dead", "failed")  # Their subject is a node.
 #: Several nodes may report the same one.
-_SHARED: Final = (*_LOST_NODES, "vanished", "unreachable", "reminder fails", "schedule fails")
+_SHARED: Final = (*_LOST_NODES, "vanished", "no host", "unreachable", "reminder fails", "schedule fails")
 _ABSENCES: Final = ("missing", "failed", "dead", "silent", "no answer", "unreachable")  # Each explains those after it.
 _HOST_OF: Final = "host of "
 _HOSTS: Final = {

@@ -281,9 +281,7 @@ async def test_a_reminder_that_has_given_up_stays_listed_with_its_error(alice):
     async with dashboard(alice) as (page, _):
         for key in ("'i-4'", "'m-7'"):
             row = page.locator("#problems tr:has(.reminder-fails)").filter(has_text=key)
-            await expect(row).to_contain_text(
-                re.compile(r"no longer retried.*server is down.*py:\d+ in fail_once")
-            )
+            await expect(row).to_contain_text(re.compile(r"no longer retried.*server is down.*py:\d+ in fail_once"))
 
 
 async def test_calls_that_fail_in_init_are_errors_and_a_crash_shows_its_line(alice):
