@@ -8,18 +8,20 @@ import html
 import socket
 import tempfile
 import webbrowser
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Final
 
-from barrel_p2p import Atom, NodeDown
+from barrel_p2p import Atom, ConfigError, NodeDown
 from barrel_p2p.auth.user_secret import new_secret
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.client import Client, client, client_parser
 from barrel_p2p.cli.exits import Usage
 from barrel_p2p.disk.text import read_secret
 from barrel_p2p.observe.crawl import Source, crawl
-from barrel_p2p.support.platform.machine import has_screen
-from barrel_p2p.web.extra import App, make_app, needs_extra
+from barrel_p2p.support.platform import permissions
+from barrel_p2p.support.platform.machine import LINUX, has_screen
+from barrel_p2p.web.extra import MAX_TOKEN, MIN_TOKEN, TOKEN, TOKEN_RULE, App, make_app, needs_extra
 
 TEXT = """\
 Show the cluster of a node in the browser: a live picture of the overlay, the nodes with their rates, full mailboxes,
@@ -37,6 +39,7 @@ EXAMPLES = (
     "barrel dashboard bob@10.0.0.2 --port 9000 --no-browser",
 )
 PORT: Final = 8369  # any number would do; a fixed one keeps bookmarks and tunnels working
+REDIRECT_S: Final = 300.0  # for a browser to start. A kill after that leaves no file.
 
 
 def parser(name: str) -> Parser:
@@ -54,11 +57,11 @@ def parser(name: str) -> Parser:
 
 
 async def run(arguments: argparse.Namespace) -> None:
-    token = new_secret() if arguments.token_file is None else read_secret(Path(arguments.token_file), "token")
+    token = new_secret() if arguments.token_file is None else _read_token(Path(arguments.token_file))
     async with client(arguments, connects=False) as visitor:
         source = _persistent(visitor)
         app = make_app(source, arguments.allow_host, token)
-        with _listen(arguments.host, arguments.port) as listener, tempfile.TemporaryDirectory() as private:
+        with _listen(arguments.host, arguments.port) as listener, ExitStack() as stack:
             await visitor.connect()
             await crawl(source, max_nodes=1)  # the error of a node that is not observable
             host, port = listener.getsockname()[:2]
@@ -66,8 +69,33 @@ async def run(arguments: argparse.Namespace) -> None:
             url = f"http://{shown}:{port}/{token}/"
             print(f"{visitor.target} and its cluster: {url} (Ctrl-C ends it)", flush=True)
             if not arguments.no_browser and has_screen():
-                await asyncio.to_thread(_open_browser, url, Path(private))
+                private = _private_directory()
+                stack.enter_context(private)
+                asyncio.get_running_loop().call_later(REDIRECT_S, private.cleanup)
+                await asyncio.to_thread(_open_browser, url, Path(private.name))
             await _serve(app, listener)
+
+
+def _read_token(path: Path) -> str:
+    token = read_secret(path, "token", is_path=not TOKEN.fullmatch(str(path)))
+    if TOKEN.fullmatch(token):
+        return token
+    if "\n" in token:
+        cause = "has several lines"
+    elif MIN_TOKEN <= len(token) <= MAX_TOKEN:
+        cause = "has other characters"
+    else:
+        cause = f"has {len(token)} characters"
+    raise ConfigError(f"the token in {path} {cause}. It {TOKEN_RULE}")
+
+
+def _private_directory() -> tempfile.TemporaryDirectory[str]:
+    """A browser that is a snap has a /tmp of its own, and reads only the visible folders of the home."""
+    prefix = "barrel-dashboard-"
+    with suppress(OSError, RuntimeError):  # The home is missing or read-only.
+        if LINUX and not permissions.other_owner(Path.home()):
+            return tempfile.TemporaryDirectory(prefix=prefix, dir=Path.home())
+    return tempfile.TemporaryDirectory(prefix=prefix)
 
 
 def _open_browser(url: str, private: Path) -> None:

@@ -38,8 +38,11 @@ def decode_text(data: bytes, path: Path) -> str:
         raise ConfigError(f"{path}: line {line} is not {error.encoding.upper()} text: save the file as UTF-8") from None
 
 
-def read_secret(path: Path, what: str) -> str:
+def read_secret(path: Path, what: str, *, is_path: bool = False) -> str:
     """Return the text of a private file, without empty lines before it and white space behind it.
+
+    Args:
+        is_path: ``path`` can't be the secret itself, so any error may show it.
 
     Raises:
         ConfigError: The file is missing, empty or not private, or it has other characters than ASCII.
@@ -48,7 +51,7 @@ def read_secret(path: Path, what: str) -> str:
         require_private(path, what)
         data = read_regular(path, MAX_SECRET_FILE + 1)
     except OSError as error:
-        if _is_surely_a_path(path):
+        if is_path or _is_surely_a_path(path):
             raise ConfigError(f"can't read the {what} from {path}: {error.strerror}") from None
         raise ConfigError(
             f"can't read the {what} from its file: {error.strerror}. Give the path of a file, not the {what} itself"

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import os
+import re
 import time
 from heapq import nlargest
 from itertools import islice
@@ -57,6 +58,7 @@ MAX_KEYS: Final = 10  # of a kind: those that have run longest
 MAX_HOSTS: Final = 50  # of a kind: first those that are not up
 MAX_SCHEDULES: Final = 50  # in a snapshot: those that run next
 MAX_TEXT: Final = 80  # characters of the name of a process, or of a key
+_SURROGATE: Final = re.compile("[\ud800-\udfff]")  # Python has them for the bytes of a file name that aren't UTF-8.
 
 
 def export_observer(node: Node) -> None:
@@ -119,7 +121,7 @@ class Observer:
         listed = [(name, registry.lookup(name)) for name in names[:MAX_SERVICES]]
         labelled = (one for _, instances in listed for one in instances[:MAX_INSTANCES] if one.meta)
         now = time.time()
-        return _atoms(
+        return _report(
             members=len(self._node._service(Membership).table.nodes()),
             service_count=len(names),
             services=[_service(name, instances) for name, instances in listed],
@@ -139,7 +141,7 @@ class Observer:
         work = await work_of(node, metrics, sorted(running)[:MAX_KINDS], pace)
         await pace.give_way()
         schedules = sorted(node._service(RemindersService).runner.schedules(), key=_soonest)
-        return _atoms(
+        return _report(
             node=node.name,
             version=__version__,
             carrier=Atom(node.options.proto_dist),
@@ -279,6 +281,27 @@ def _called(process: Process) -> str:
             return str(label)
     runs = _coroutine_of(process)
     return str(getattr(runs, "__qualname__", "")).rpartition("<locals>.")[2] or "block"
+
+
+def _report(**fields: Any) -> dict[Atom, Any]:
+    """A whole answer. One text that can't be encoded would hide the node from its observers."""
+    return {Atom(name): _sendable(value) for name, value in fields.items()}
+
+
+def _sendable(value: Any) -> Any:
+    """Texts keep their lengths, which observers check, and atoms stay atoms."""
+    if isinstance(value, str):
+        if value.isascii():
+            return value
+        text = _SURROGATE.sub("\ufffd", value)
+        return Atom(text) if isinstance(value, Atom) else text
+    if isinstance(value, dict):
+        return {_sendable(key): _sendable(each) for key, each in value.items()}
+    if isinstance(value, list):
+        return [_sendable(each) for each in value]
+    if isinstance(value, tuple):
+        return tuple(map(_sendable, value))
+    return value
 
 
 def _atoms(**fields: Any) -> dict[Atom, Any]:

@@ -13,13 +13,16 @@ from barrel_p2p.observe.crawl import Source
 
 #: An ASGI application.
 App = Callable[[Any, Any, Any], Awaitable[None]]
-TOKEN: Final = re.compile(r"[\w-]{20,255}", re.ASCII)  # too long to guess, and the same in every URL
+MIN_TOKEN: Final = 20  # characters: too many to guess
+MAX_TOKEN: Final = 255
+TOKEN: Final = re.compile(rf"[\w-]{{{MIN_TOKEN},{MAX_TOKEN}}}", re.ASCII)  # the same in every URL
+TOKEN_RULE: Final = f"must be {MIN_TOKEN} to {MAX_TOKEN} letters, digits, - or _: `barrel cookie` makes one"
 
 
 def make_app(source: Source, hosts: Sequence[str], token: str | None, node: Node | None = None) -> App:
     """Return the dashboard of a source. Without ``token`` there is no page, and without ``node`` only the page."""
     if token is not None and not (isinstance(token, str) and TOKEN.fullmatch(token)):
-        raise ConfigError("the dashboard's token must be 20 to 255 letters, digits, - or _: `barrel cookie` makes one")
+        raise ConfigError(f"the dashboard's token {TOKEN_RULE}")
     with needs_extra():
         from barrel_p2p.web.site import site
 

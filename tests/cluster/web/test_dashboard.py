@@ -215,6 +215,24 @@ async def test_other_websites_can_t_read_it_through_a_name_of_their_own(alice: N
     assert "script-src 'self';" in policy and "frame-ancestors 'none'" in policy
 
 
+async def test_a_name_that_is_no_utf_8_hides_no_node(cluster: Cluster) -> None:
+    alice, bob = await cluster.neighbours("alice", "bob")
+    export_observer(bob)
+    file = b"r\xe9sum\xe9.pdf".decode(errors="surrogateescape")
+
+    async def convert(label: str) -> None:
+        current_process().label = label
+        await receive()
+
+    for label in (file, file + "\udce9" * 300):
+        spawn(convert, label, node=bob)
+    bob._runtime.incidents.add("crashing", file, file, file)
+    now = await crawl(Source.within(alice), 10)
+    assert bob.name in now.seen, now.unseen
+    assert sum(each["name"].startswith("r\ufffdsum\ufffd.pdf") for each in now.seen[bob.name]["top"]) == 2
+    assert "crashing  r\ufffdsum\ufffd.pdf" in View(alice.name).frame(now, now, "")
+
+
 @pytest.mark.slow
 async def test_names_from_other_nodes_are_text(cluster: Cluster) -> None:
     """A service, a process and a map with bad names, and a node that answers with HTML wherever it can."""
@@ -329,6 +347,13 @@ def test_the_command_takes_its_token_from_a_private_file(shell: Shell) -> None:
     assert f"/{(shell.directory / 'token').read_text().strip()}/ " in line
     (shell.directory / "token").chmod(0o644)
     assert "chmod 600" in shell.run(*words, status=2)
+    (shell.directory / "token").chmod(0o600)
+    for text, cause in (("hush", "has 4 characters"), (f"{TOKEN}=", "other characters"), (f"{TOKEN}\nhush", "lines")):
+        (shell.directory / "token").write_text(text)
+        error = shell.run(*words, status=2)
+        assert "the token in token " in error and cause in error and text not in error
+    assert "from lost: No such file" in shell.run(*words[:-1], "lost", status=2)
+    assert TOKEN not in shell.run(*words[:-1], TOKEN, status=2)
 
 
 @pytest.mark.slow
@@ -344,7 +369,7 @@ def test_clicks_show_the_details_of_nodes(shell: Shell) -> None:
     browser.chmod(0o755)
     command = subprocess.Popen(
         [*BARREL, "dashboard", BOB, "--port", "0"], cwd=shell.directory,
-        env=shell.environ | {"BROWSER": str(browser)}, stdout=subprocess.PIPE, text=True,
+        env=shell.environ | {"BROWSER": str(browser), "HOME": str(shell.directory)}, stdout=subprocess.PIPE, text=True,
     )  # fmt: skip
     shell.nodes.append(command)
     assert command.stdout is not None
@@ -353,6 +378,8 @@ def test_clicks_show_the_details_of_nodes(shell: Shell) -> None:
     block_until(lambda: (shell.directory / "opened").exists())
     opened = (shell.directory / "opened").read_text().strip()
     assert opened.startswith("file:"), "other users can read the arguments of the browser"
+    (private,) = shell.directory.glob("barrel-dashboard-*")  # A snap reads neither /tmp nor hidden folders.
+    assert opened.startswith(private.as_uri()) and not private.stat().st_mode & 0o077
 
     with sync_playwright() as driver:
         window = driver.chromium.launch(
@@ -397,5 +424,6 @@ def test_clicks_show_the_details_of_nodes(shell: Shell) -> None:
         shell.nodes.remove(command)
         command.send_signal(signal.SIGINT)
         assert command.wait(10) == 130
+        assert not private.exists()
         expect(page.locator("#state")).to_have_text("contact lost")
         window.close()
