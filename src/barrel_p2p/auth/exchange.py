@@ -44,6 +44,7 @@ class AuthConfig(Struct, frozen=True):
         timeout: Seconds for the whole exchange. Default: the Erlang library's ``auth_handshake_timeout``.
         cookie_only: Patterns of nodes that need no key, only the cookie (see ``term.node_name.validate_node_pattern``).
         chain: The endorsements that lead to our present key, the oldest first.
+        secret_origin: A sentence that says where our key's secret came from, if the key has one.
     """
 
     name: Atom
@@ -53,6 +54,7 @@ class AuthConfig(Struct, frozen=True):
     timeout: float = 10.0
     cookie_only: tuple[str, ...] = ()
     chain: Chain = ()
+    secret_origin: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,7 +151,7 @@ class Exchange(ByteMachine[Authenticated]):
             detail = f" ({why})" if why else ""
             text = f"{self._who} closed the connection{detail} while we waited for {self._state.value}"
             if why in CLOSES:
-                text += f": {CLOSES[why]}."
+                text += f": {CLOSES[why]}.{self._origin_for(why)}"
             else:
                 text += (
                     ". It gave no reason, but its log does. Usually its clock and ours differ by more than a minute, "
@@ -221,7 +223,7 @@ class Exchange(ByteMachine[Authenticated]):
         if verdict.word == "mismatch" and self._endorsed and self._endorsed[0].old == verdict.pinned:
             return True
         word, text = pin_fault(verdict, self.peer, self._peer_key)
-        self._fail(word, text, presented=self._peer_key, pinned=verdict.pinned)
+        self._fail(word, text + self._origin_for(word), presented=self._peer_key, pinned=verdict.pinned)
         return False
 
     # --- a new key, endorsed by the old one -----------------------------------------------------------------
@@ -229,6 +231,7 @@ class Exchange(ByteMachine[Authenticated]):
     def _ask_for_endorsement(self, verdict: PinVerdict, now: float) -> None:
         assert self.peer is not None
         word, text = pin_fault(verdict, self.peer, self._peer_key)
+        text += self._origin_for(word)
         self._send(Fail(word))
         self._wait_for_change(Failed(word, text, {"presented": self._peer_key, "pinned": verdict.pinned}), now)
         self._state = State.WAIT_ENDORSEMENT
@@ -272,7 +275,12 @@ class Exchange(ByteMachine[Authenticated]):
         text = known or f"it says {frame.reason[:200]!r}; its log may tell more"
         mine = f"{self._config.name} with the key {fingerprint(self._config.public_key)}"
         word = f"rejected:{frame.reason}" if known else "rejected"
-        return Failed(word, f"{self._who} refused {mine}: {text}.", {})
+        return Failed(word, f"{self._who} refused {mine}: {text}.{self._origin_for(frame.reason)}", {})
+
+    def _origin_for(self, reason: str) -> str:
+        """Two nodes with different secrets refuse each other's keys."""
+        origin = self._config.secret_origin
+        return f" {origin}." if origin and reason in ("untrusted_key", "key_mismatch") else ""
 
     # --- proofs ----------------------------------------------------------------------------------------------
 

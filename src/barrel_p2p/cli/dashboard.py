@@ -20,7 +20,7 @@ from barrel_p2p.cli.exits import Usage
 from barrel_p2p.disk.text import read_secret
 from barrel_p2p.observe.crawl import Source, crawl
 from barrel_p2p.support.platform import permissions
-from barrel_p2p.support.platform.machine import LINUX, has_screen
+from barrel_p2p.support.platform.machine import has_screen, may_have_snaps
 from barrel_p2p.web.extra import MAX_TOKEN, MIN_TOKEN, TOKEN, TOKEN_RULE, App, make_app, needs_extra
 
 TEXT = """\
@@ -90,10 +90,10 @@ def _read_token(path: Path) -> str:
 
 
 def _private_directory() -> tempfile.TemporaryDirectory[str]:
-    """A browser that is a snap has a /tmp of its own, and reads only the visible folders of the home."""
+    """A directory that only this user and the browser can read."""
     prefix = "barrel-dashboard-"
     with suppress(OSError, RuntimeError):  # The home is missing or read-only.
-        if LINUX and not permissions.other_owner(Path.home()):
+        if may_have_snaps() and not permissions.other_owner(Path.home()):
             return tempfile.TemporaryDirectory(prefix=prefix, dir=Path.home())
     return tempfile.TemporaryDirectory(prefix=prefix)
 

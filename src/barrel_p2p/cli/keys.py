@@ -36,7 +36,7 @@ TEXTS = {
     "With --on, each node in strict mode also closes its connection to NODE. Without --on or --data-dir, the pin is "
     "that of this command.",
     "keys export": "Print the pins as `barrel keys pin` commands, to run on another machine. With NODE, also print the "
-    "key of the node that owns DIR. With --own, print only that key, as for admitting an operator.",
+    "key of the node that owns DIR. With --own or without DIR, print only that key, as for admitting an operator.",
     "keys rotate": "Replace the key of the stopped node that owns DIR. The old key endorses the new one and is kept "
     "as a backup. In a running node, call node.rotate_identity().",
     "cert rotate": "Replace the TLS certificate of the stopped node that owns DIR. The old one is kept as a backup. "
@@ -55,7 +55,7 @@ EXAMPLES = {
     ),
     "keys export": (
         "barrel keys export bob@10.0.0.2 --data-dir data/bob@10.0.0.2",
-        "barrel keys export ops@10.0.0.9 --own",
+        "barrel keys export ops@10.0.0.9",
     ),
     "keys rotate": ("barrel keys rotate bob@10.0.0.2 --data-dir data/bob@10.0.0.2",),
     "cert rotate": ("barrel cert rotate --data-dir data/bob@10.0.0.2",),
@@ -156,17 +156,10 @@ def _export(directory: Path | None, node: str | None, *, own: bool) -> None:
     keys = _keys(directory)
     if node is not None:
         print(f"barrel keys pin {validate_node_name(node)} {KeyStore(keys).load_or_create().public_key.hex()}")
-    if own:
+    if own or (node is not None and directory is None):  # The commands have the pins of all projects.
         return
-    pins = TrustStore(keys).pins()
-    for name, key in pins.items():
+    for name, key in TrustStore(keys).pins().items():
         print(f"barrel keys pin {name} {key.hex()}")
-    if pins and node is not None and directory is None:
-        print(
-            f"barrel: warning: these lines also admit every node that your commands have met ({len(pins)}). "
-            f"To admit only {node}, add --own",
-            file=sys.stderr,
-        )
 
 
 def _rotate(directory: Path, node: str) -> None:

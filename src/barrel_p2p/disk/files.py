@@ -248,8 +248,9 @@ def stamped(prefix: str) -> Path:
 def require_private(path: Path, what: str = "private key") -> None:
     """Refuse a secret file that other users can read or write. ``what`` names the secret in the error."""
     if exposure := permissions.open_to_others(path):
+        advice = f"run {exposure.remedy}" if exposure.is_command else exposure.remedy
         raise ConfigError(
-            f"{path} contains a {what}, but its {exposure.cause} gives other users access: run {exposure.remedy}, and "
+            f"{path} contains a {what}, but its {exposure.cause} gives other users access: {advice}, and "
             f"make a new {what} if somebody may have read it"
         )
 

@@ -13,10 +13,11 @@ from pathlib import Path
 import pytest
 
 from barrel_p2p import AuthError, ConfigError, Node, NotConnected, client
-from barrel_p2p.auth.user_secret import user_secret
+from barrel_p2p.auth.user_secret import user_directory, user_secret
 from barrel_p2p.net.discovery import dns
 from harness import needs
 from harness.logs import warnings_in
+from harness.waiting import until
 
 SHOP, WEB = "shop@127.0.0.1", "web@127.0.0.1"
 SECRET = "the-secret-that-somebody-has-chosen-for-a-cluster"
@@ -147,15 +148,97 @@ async def test_pins_of_earlier_experiments_are_no_obstacle():
         assert await web.ping(shop.name)
 
 
-async def test_without_a_usable_home_the_secret_lasts_for_the_process(tmp_path):
+@pytest.fixture
+def temporary(tmp_path, monkeypatch):
+    """The directory of an account whose home is unusable."""
     (tmp_path / "home").write_text("no directory")
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    return tmp_path / f"barrel-p2p-user-{os.geteuid()}"
+
+
+async def test_without_a_usable_home_the_secret_is_a_temporary_file_that_a_node_restores(temporary, monkeypatch):
+    monkeypatch.setattr("barrel_p2p.auth.user_secret.RESTORE_S", 0.01)
+    async with Node(SHOP) as shop:
+        temporary.rename("cleaned")
+        await until((temporary / "cluster-secret").exists)
+        assert stat.S_IMODE(temporary.stat().st_mode) == 0o700
+        async with Node(WEB) as web:
+            assert await web.ping(shop.name)
+
+
+async def test_without_any_writable_place_the_secret_lasts_for_the_process(temporary, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(temporary / "missing"))
     async with Node(SHOP) as shop, Node(WEB) as web:
         assert await shop.ping(web.name)
 
 
+@pytest.mark.parametrize("fault", ["lets other users write", "is a link"])
+def test_a_temporary_directory_that_is_not_private_is_refused(temporary, fault):
+    if fault == "is a link":
+        temporary.symlink_to(temporary.parent)
+    else:
+        temporary.mkdir()
+        temporary.chmod(0o777)
+    with pytest.raises(ConfigError, match=f"{temporary}, but that {fault}"):
+        user_secret()
+
+
+@pytest.mark.slow
+def test_a_temporary_directory_of_another_account_is_refused(temporary, as_root):
+    temporary.mkdir(0o700)
+    os.chown(temporary, 65534, 65534)
+    with pytest.raises(ConfigError, match="but that belongs to"):
+        user_secret()
+
+
+async def test_a_refusal_says_where_the_secret_came_from(secret_file):
+    async with Node(SHOP) as shop, Node(WEB, cluster_secret=SECRET) as web:
+        for dialer, acceptor, origin in ((shop, web, str(secret_file)), (web, shop, "was given a cluster_secret")):
+            with pytest.raises(AuthError, match=origin):
+                await dialer.connect(acceptor.name)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("variable", ["", ".local/share"])
+def test_root_creates_nothing_in_the_home_of_another_account(variable, tmp_path, monkeypatch, as_root):
+    home = tmp_path / "ann"
+    home.mkdir()
+    os.chown(home, 65534, 65534)
+    monkeypatch.setenv("HOME", str(home))
+    monkeypatch.setenv("XDG_DATA_HOME", variable and str(home / variable))
+    assert user_directory() == Path(os.path.expanduser("~root/.local/share/barrel-p2p"))
+    earlier = home / ".local/share/barrel-p2p"
+    earlier.mkdir(parents=True)
+    assert user_directory() == earlier, "its key may be pinned"
+
+
+@pytest.mark.parametrize("content", ["cluster-secret", "keys"])
+def test_a_relative_data_home_is_ignored_unless_it_was_in_use(content, tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path / "ann"))
+    monkeypatch.setenv("XDG_DATA_HOME", "share")
+    directory = tmp_path / "ann/.local/share/barrel-p2p"
+    assert user_secret().path == directory / "cluster-secret" and not Path("share").exists()
+    (tmp_path / "share/barrel-p2p" / content).mkdir(parents=True)
+    with pytest.raises(ConfigError, match=f"{tmp_path}/share/barrel-p2p has.* to {directory}"):
+        user_secret()
+
+
+MOUNTED = """
+mkdir secrets && mount -t tmpfs tmpfs secrets && echo "$1" > secrets/shop && chmod 644 secrets/shop
+mount -o remount,ro secrets && exec "$0" -m barrel_p2p.cli start shop@127.0.0.1 --cluster-secret-file secrets/shop
+"""
+
+
+@pytest.mark.slow
+def test_the_advice_for_a_mounted_secret_fits_a_read_only_mount(as_root):
+    words = ["unshare", "--mount", "sh", "-c", MOUNTED, sys.executable, SECRET]
+    error = subprocess.run(words, capture_output=True, text=True, timeout=60, check=False).stderr
+    assert "defaultMode: 0440" in error and "Compose" in error and "chmod" not in error
+
+
 def test_programs_that_start_together_agree(secret_file):
     with ThreadPoolExecutor(8) as threads:
-        found = set(threads.map(lambda _: user_secret(), range(8)))
+        found = set(threads.map(lambda _: user_secret().value, range(8)))
     assert found == {secret_file.read_text().strip()}
     assert os.listdir(secret_file.parent) == [secret_file.name]
 

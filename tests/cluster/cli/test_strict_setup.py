@@ -52,14 +52,14 @@ def test_a_bad_file_pins_nothing_and_a_pin_names_its_store(keys, tmp_path):
 
 
 @pytest.mark.slow
-def test_an_operator_exports_one_key_and_is_warned_of_the_others(keys, tmp_path):
+def test_an_operator_exports_one_key_and_none_of_the_pins(keys, tmp_path):
     shell = Shell(tmp_path)
     own = shell.run("keys", "export", "ops@127.0.0.1")
     bob = keys("init", "bob@127.0.0.1")
     shell.run(*bob.split()[1:])
     assert shell.run("keys", "export", "ops@127.0.0.1", "--own") == own and own.count("\n") == 1
-    everything = shell.run("keys", "export", "ops@127.0.0.1")
-    assert own in everything and bob in everything and "add --own" in everything
+    assert shell.run("keys", "export", "ops@127.0.0.1") == own
+    assert shell.run("keys", "export") == bob
 
 
 async def test_a_second_command_under_one_name_is_told_that_the_name_is_in_use(cluster, tmp_path):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import secrets
 from contextlib import AsyncExitStack
 from typing import Final
@@ -12,7 +13,8 @@ from barrel_p2p.auth.cluster_secret import ClusterSecret
 from barrel_p2p.auth.endorsement import Chain
 from barrel_p2p.auth.exchange import AuthConfig
 from barrel_p2p.auth.keys import KeyStore, NodeKeys, TrustStore
-from barrel_p2p.auth.user_secret import user_secret
+from barrel_p2p.auth.user_secret import UserSecret, keep_in_place, user_secret
+from barrel_p2p.disk.worker import LocalWorker
 from barrel_p2p.distribution.connect.carrier import Carrier, log
 from barrel_p2p.distribution.connect.establish import HandshakeOwner, MakeChannel
 from barrel_p2p.distribution.connect.establish_quic import QuicAccepting, QuicDialing, QuicSettings
@@ -26,6 +28,7 @@ from barrel_p2p.net.host_watch import has_address
 from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.options import Address, Way
+from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.node_name import LOOPBACK, host_of
 from barrel_p2p.term.types import Atom
 
@@ -42,6 +45,8 @@ class QuicCarrier(Carrier):
     _transport: QuicTransport | None
     _settings: QuicSettings
     _published: Address | None = None
+    _user_secret: UserSecret | None = None
+    _keeping: asyncio.Task[None] | None = None
 
     @property
     def chain(self) -> Chain:
@@ -51,7 +56,8 @@ class QuicCarrier(Carrier):
     async def prepare(self) -> int:
         self._store = KeyStore(self._data_dir.keys)
         is_local = self._options.uses_user_secret
-        secret = self._secret = ClusterSecret.of(user_secret() if is_local else self._options.cluster_secret)
+        own = self._user_secret = user_secret() if is_local else None
+        secret = self._secret = ClusterSecret.of(self._options.cluster_secret if own is None else own.value)
         in_memory = self._data_dir.is_temporary
         if secret is None:
             self._own_identity = self._store.load_or_create()
@@ -77,6 +83,7 @@ class QuicCarrier(Carrier):
             timeout=options.auth_handshake_timeout_ms / 1000,
             cookie_only=options.cookie_only_nodes,
             chain=self._chain,
+            secret_origin=self._secret_origin(),
         )
         common = self._make_settings(creation, owner, make_channel, Framing.RAW, Flags(0))
         self._settings = QuicSettings(**asdict(common), auth=auth, trust=self.trust)
@@ -103,7 +110,14 @@ class QuicCarrier(Carrier):
         address = await self._transport.listen(await self._listen_host(), options.listen_port)
         self._discovery.publish(self._name, address)
         self._published = address
+        if self._user_secret is not None and self._user_secret.is_temporary:
+            self._keeping = start_task(keep_in_place(self._user_secret, LocalWorker()))
         return address
+
+    def _secret_origin(self) -> str:
+        if self._user_secret is not None:
+            return self._user_secret.origin()
+        return "" if self._secret is None else "This node was given a cluster_secret, by an option or a variable"
 
     def rotate_identity(self) -> None:
         """Take a new key for the connections to come. Raises ConfigError if the disk refuses: the old one stays."""
@@ -135,6 +149,7 @@ class QuicCarrier(Carrier):
                 self._published = None
             if self._transport is not None:
                 stack.push_async_callback(self._transport.close)
+            stack.push_async_callback(cancel_and_wait, self._keeping)
 
     async def _lookup(self, name: Atom) -> Found:
         return await self.locator.lookup(name, self._discovery.lookup)

@@ -8,3 +8,4 @@ class Exposure(NamedTuple):
 
     cause: str
     remedy: str
+    is_command: bool = True  # The remedy begins with a command that can be pasted.

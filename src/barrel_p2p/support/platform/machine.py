@@ -47,9 +47,20 @@ def has_screen() -> bool:
     return sys.platform in ("darwin", "win32") or any(map(os.environ.get, ("BROWSER", "DISPLAY", "WAYLAND_DISPLAY")))
 
 
+def may_have_snaps() -> bool:
+    """Whether the browser may be a snap. That has a /tmp of its own, and reads only the visible folders of the home."""
+    return LINUX
+
+
 def data_home() -> Path:
     """The directory in which programs keep this user's data. Raises RuntimeError if the user has no home."""
-    given = os.environ.get("XDG_DATA_HOME")
+    given = None if ignored_data_home() else os.environ.get("XDG_DATA_HOME")
     if sys.platform == "win32":
         given = given or os.environ.get("LOCALAPPDATA")
     return Path(given) if given else Path.home() / ".local" / "share"
+
+
+def ignored_data_home() -> Path | None:
+    """The value of ``XDG_DATA_HOME`` if it is relative. The specification calls such a value invalid."""
+    given = os.environ.get("XDG_DATA_HOME")
+    return Path(given) if given and not os.path.isabs(given) else None

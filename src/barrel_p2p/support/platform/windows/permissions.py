@@ -9,6 +9,7 @@ import functools
 import msvcrt
 import os
 import sys
+import tempfile
 from contextlib import closing
 from pathlib import Path
 from typing import Any, Final
@@ -60,6 +61,20 @@ def other_owner(file: Path | int) -> str | None:
 def foreign_owner(status: os.stat_result) -> str | None:
     """The status has no owner here. By default, only administrators can create a symbolic link."""
     return None
+
+
+def home_owner(path: Path) -> str | None:
+    """A program that runs as another account gets the variables of that account."""
+    return None
+
+
+def own_home() -> Path | None:
+    return None
+
+
+def own_temporary(name: str) -> Path:
+    """Each account has its own temporary directory."""
+    return Path(tempfile.gettempdir()) / name
 
 
 def untrusted_owner(path: Path) -> Exposure | None:
