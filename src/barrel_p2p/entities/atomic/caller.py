@@ -8,8 +8,9 @@ never. A callee forgets a reply in three ways, and a rule keeps attempts from co
 
 1. The pin ends. No attempt begins after the deadline, and the pin lasts ``MARGIN_S`` longer.
 2. The reply is acknowledged. The earlier attempts of this process were ahead of the answered one in the mailbox.
-3. The guard of a released hold ends. Only a replaced process could still make the call. So each attempt of such a call
-   first checks that its process still owns its entity. The guard outlasts the call's retries, up to a day.
+3. The guard of a released hold ends. Only a replaced process could still make the call. So such a call first checks
+   that its process still owns its entity. The guard outlasts the call's retries, up to a day. A retry checks again,
+   unless the callee was only too busy to look at the call. A queue of callers would otherwise flood the store.
 
 There is one exception. A call may drop its hold at a full callee. It is then safe from a repeated run only for the
 day for which any external id is remembered. A call with an ``idempotency_key`` keeps its hold.
@@ -24,9 +25,9 @@ from typing import Any, Final
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic import wire
 from barrel_p2p.entities.atomic.acks import Acks
-from barrel_p2p.entities.atomic.outgoing import MARGIN_S, AtomicCall
+from barrel_p2p.entities.atomic.outgoing import MARGIN_S, WITHOUT_TIMEOUT_S, AtomicCall
 from barrel_p2p.entities.atomic.running import Run, current_run
-from barrel_p2p.entities.atomic.verdicts import Verdict, final_error, in_doubt, judge, public_error
+from barrel_p2p.entities.atomic.verdicts import Verdict, final_error, in_doubt, is_turned_away, judge, public_error
 from barrel_p2p.entities.atomic.wire import NOT_ATOMIC, CallHeader, digest
 from barrel_p2p.entities.keys import id_of
 from barrel_p2p.entities.record.record import HOLD_S
@@ -99,10 +100,12 @@ class AtomicCalls:
 
     async def _retry(self, call: AtomicCall) -> Any:
         deadline = self._context.now() + call.retry_s
+        # A recent answer spares the first attempt a visit to the store. The guard's margin covers its age.
+        trusted_since = self._context.now() - MARGIN_S / 2
         for attempt in count(1):
             try:
                 if call.run is not None:
-                    await self._check_claim(call.run, attempt, deadline)
+                    await self._check_claim(call.run, trusted_since, deadline)
                 timeout = self._timeout_for(call, attempt, deadline)
                 if timeout is None:
                     break
@@ -120,14 +123,15 @@ class AtomicCalls:
                     break
                 if verdict is Verdict.RETRY_WITHOUT_HOLD:
                     call.hold = None
+                if not is_turned_away(error):
+                    trusted_since = self._context.now()
             await self._context.sleep(pause)
         raise final_error(call)
 
-    async def _check_claim(self, run: Run, attempt: int, deadline: float) -> None:
-        """Raise unless the store confirms that the process of a call's run still owns its entity."""
+    async def _check_claim(self, run: Run, since: float, deadline: float) -> None:
+        """Raise unless the store has confirmed, after ``since``, that the process of a call's run owns its entity."""
         entity = run.entity
-        # A recent answer spares the first attempt a visit to the store. The guard's margin covers its age.
-        max_age_s = MARGIN_S / 2 if attempt == 1 else 0
+        max_age_s = min(self._context.now() - since, WITHOUT_TIMEOUT_S)
         try:
             async with self._context.timeout(deadline - self._context.now()):
                 await entity.record(max_age_s=max_age_s)

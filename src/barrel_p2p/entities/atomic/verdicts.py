@@ -50,6 +50,11 @@ def judge(call: AtomicCall, error: CallError, attempt: int, *, has_time: bool) -
     return Verdict.RETRY if call.has_idempotency_key else Verdict.RETRY_WITHOUT_HOLD
 
 
+def is_turned_away(error: CallError) -> bool:
+    """Whether an attempt has failed only because its callee is busy."""
+    return isinstance(error, Overloaded) or error.reason == (RETRY, wire.FULL)
+
+
 def _fills_callee_alone(call: AtomicCall) -> bool:
     """Whether the replies of a call's own run leave no room for it, so that waiting is in vain."""
     if call.run is None or call.hold is None or not call.has_idempotency_key:
