@@ -7,7 +7,6 @@ from barrel_p2p import Entity, GenServer, Node, attempt, idempotency_key, method
 
 CONVERTERS = via("pool", "converters")
 MAX_ATTEMPTS = 5
-SLOTS = asyncio.Semaphore(8)  # The jobs that one host lets work at a time.
 
 
 class Converter(GenServer):
@@ -28,6 +27,7 @@ class Status:
 class Job(Entity):
     kind = "job"
     concurrent_reminders = True  # ``progress`` answers while a step runs.
+    max_running_reminders = 8  # The steps that one host runs at a time.
 
     async def init(self, key: str, state: Status | None = None) -> None:
         self.status = state
@@ -53,8 +53,7 @@ class Job(Entity):
         elif attempt() > MAX_ATTEMPTS:
             status.outcome = "failed"
         else:
-            async with SLOTS:
-                await Converter.at(CONVERTERS, timeout=60).convert(self.key, status.converted)
+            await Converter.at(CONVERTERS, timeout=60).convert(self.key, status.converted)
             status.converted += 1
         await self.save(status)
         if status.outcome is None:

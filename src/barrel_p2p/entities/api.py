@@ -73,6 +73,7 @@ class Entities:
         on_partition: Literal["wait", "serve"] = OF_CLASS,
         drain_timeout: float = OF_CLASS,
         concurrent_reminders: bool = OF_CLASS,
+        max_running_reminders: int | None = OF_CLASS,
     ) -> None:
         """Let this node run the entities of a kind.
 
@@ -104,6 +105,8 @@ class Entities:
                 is interrupted, and its open calls fail. Default: 60.
             concurrent_reminders: Whether ``handle_reminder`` runs beside the entity's other messages, as a concurrent
                 method does. An entity still runs one reminder at a time. Default: False.
+            max_running_reminders: How many reminders of the kind run at a time on this host, from 1 to 10,000. The
+                others wait in the store, in the order of their due times. Default: None, which allows 10,000.
 
         Raises:
             ConfigError: An argument is wrong, the kind is registered already, or a later release made its file. Or
@@ -129,6 +132,7 @@ class Entities:
             on_partition=on_partition,
             drain_timeout=drain_timeout,
             concurrent_reminders=concurrent_reminders,
+            max_running_reminders=max_running_reminders,
         )
         if is_hosted:
             self._service.replace_server(kind, server, options)

@@ -16,6 +16,7 @@ from barrel_p2p.servers.results import Marker
 from barrel_p2p.storage.contract import Store
 
 OF_CLASS: Final[Any] = Marker("OF_CLASS")
+MAX_RUNNING: Final = 10_000  # The most reminders of a kind that run at a time on a host, with or without the option.
 
 
 class KindOptions(Struct, frozen=True):
@@ -29,6 +30,7 @@ class KindOptions(Struct, frozen=True):
     on_partition: str = "wait"
     drain_timeout: float = 60.0  # a long answer of a language model
     concurrent_reminders: bool = False
+    max_running_reminders: int | None = None
     attributes: dict[str, str] = {}  # the options that the class has set, each as ``Class.name``
 
     def origin(self, *names: str) -> str:
@@ -93,6 +95,8 @@ def _fault_of(name: str, value: Any) -> str | None:
             return f"always must be a tuple of keys, not {value!r:.100}: write ({value!r:.100},)"
         case "concurrent_reminders" if value.__class__ is not bool:
             return f"concurrent_reminders must be True or False, not {value!r:.100}"
+        case "max_running_reminders" if value is not None and not (value.__class__ is int and 0 < value <= MAX_RUNNING):
+            return f"{name} must be a whole number from 1 to {MAX_RUNNING}, or None, not {value!r:.100}"
         case "on_partition" if value not in ("wait", "serve"):
             return f"on_partition must be 'wait' or 'serve', not {value!r:.100}"
     return None

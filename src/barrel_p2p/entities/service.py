@@ -30,7 +30,7 @@ from barrel_p2p.entities.routing.routes import Moved
 from barrel_p2p.entities.wire import ENTITIES, PeerLost
 from barrel_p2p.errors import ConfigError, EncodeError
 from barrel_p2p.membership.service import Membership
-from barrel_p2p.metrics.instruments import CALLS, ENTITIES_WANTED, STUCK
+from barrel_p2p.metrics.instruments import CALLS, ENTITIES_WANTED, REMINDER_OLDEST, REMINDERS_DUE, STUCK
 from barrel_p2p.metrics.instruments import ENTITIES as ENTITIES_RUNNING
 from barrel_p2p.migrations.entity_reminders import MakeMigration
 from barrel_p2p.overlay.service import Overlay
@@ -112,6 +112,8 @@ class EntitiesService(PeerListener, NodeService):
         observe(ENTITIES_WANTED, lambda: [((host.kind,), host.machine.count_wanted()) for host in hosts])
         observe(CALLS, lambda: [series for host in hosts for series in host.health.ok_calls()])
         observe(STUCK, lambda: [((host.kind,), host.health.count_stuck()) for host in hosts])
+        observe(REMINDERS_DUE, lambda: [((host.kind,), host.alarms.backlog().due) for host in hosts])
+        observe(REMINDER_OLDEST, lambda: [((host.kind,), host.alarms.backlog().oldest_s) for host in hosts])
 
     def start(self) -> None:
         self.unhosted.start()

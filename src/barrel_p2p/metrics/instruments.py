@@ -204,6 +204,10 @@ STARTS = _counter("entity.starts", "{process}", "Starts: `ok`, `failed` or `shed
 CRASHES = _counter("entity.crashes", "{process}", "Processes that ended abnormally", "kind")
 STUCK = _gauge("entity.stuck", "{process}", "Entities that have been in one method for 10 s", "kind")
 REMINDER_DELAY = _seconds("entity.reminder.delay", "How late a reminder began", (0.1, 1.0, 10.0, 60.0, 600.0), "kind")
+REMINDERS_DUE = _gauge(
+    "entity.reminder.due", "{reminder}", "Due reminders that don't run yet, of up to 50,000 keys", "kind"
+)
+REMINDER_OLDEST = _gauge("entity.reminder.oldest", "s", "How long the oldest of them has been due, or 0", "kind")
 REMINDER_FAILURES = _counter("entity.reminder.failures", "{reminder}", "Failed runs of reminders", "kind")
 VOTERS = _gauge(
     "entities.voters", "{host}", "Voters of the roster that this host knows, `up` or `missing`", "kind", "status"

@@ -30,6 +30,7 @@ from barrel_p2p.errors import StaleEpoch, StateUnavailable
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.blocks import contextmanager
 from barrel_p2p.support.clock import Timers
+from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.support.slices import batched
 from barrel_p2p.support.tasks import Tasks, cancel_and_wait
 
@@ -68,9 +69,11 @@ class Holds:
         self._batch: dict[Hashable, _Work] = {}
         self._running: dict[Hashable, Run] = {}  # the reminders, by key
         self._timers = Timers(context)
+        self._errors = RepeatLog(log, logging.ERROR, context.runtime.loop)
 
     async def close(self) -> None:
         self._timers.close()
+        self._errors.close()
         await cancel_and_wait(*chain.from_iterable(work.tasks for work in self._work.values()))
 
     def forget(self, key: Key) -> None:
@@ -197,7 +200,8 @@ class Holds:
             except (StateUnavailable, StaleEpoch):
                 pass  # The record stays due, here or at its next owner.
             except Exception as error:  # The store may be the user's.
-                log.error("the held replies of the entity %r can't be released or renewed: %r", work.key, error)
+                text = f"the held replies of the entity {work.key!r} can't be released or renewed: {error!r}"
+                self._errors.log(type(error).__name__, text)
 
         def ended(_: object) -> None:
             work.runs.difference_update(runs)

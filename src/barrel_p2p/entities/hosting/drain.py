@@ -24,6 +24,8 @@ from typing import Any, Final, NoReturn, Protocol
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.atomic.running import EntityProcess
 from barrel_p2p.entities.hosting import events
+from barrel_p2p.entities.hosting.health import Health
+from barrel_p2p.entities.hosting.problems import Line
 from barrel_p2p.entities.request import REMIND, call_in
 from barrel_p2p.entities.routing.probes import PROBE
 from barrel_p2p.process.api import receive
@@ -68,6 +70,7 @@ class DrainingHost(Protocol):
     context: ServiceContext
     drain_timeout: float
     concurrent_reminders: bool
+    health: Health
 
     def tell(self, event: events.Event) -> None: ...
     def kill(self, entity: Any) -> None: ...
@@ -181,8 +184,9 @@ class Drain:
         self._is_cut = True
         self._timers.start("kill", HAND_OVER_S, self._kill)
         if entity.takes_messages and entity.process.task is not None:
-            text = "%s is still busy after %s, and is interrupted. Calls that fail: %d"
-            log.error(text, entity.activity, limit, len(entity.open_calls()), extra=entity.activity.fields())
+            failing = sum(name != REMIND for name in entity.open_calls().values())  # A reminder runs again.
+            text = "is still busy after %s, and is interrupted" + (f". Calls that fail: {failing}" if failing else "")
+            self._host.health.interrupted(entity.activity, Line(logging.ERROR, text, (limit,)))
             self._has_cancelled = entity.process.task.cancel()
 
     def _kill(self) -> None:

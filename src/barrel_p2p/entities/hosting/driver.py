@@ -32,6 +32,7 @@ from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.record.waits import StoreWaits
 from barrel_p2p.entities.reminders.alarms import Alarms
 from barrel_p2p.entities.reminders.own import OwnReminders, may_remind
+from barrel_p2p.entities.reminders.slots import Slots
 from barrel_p2p.entities.reminders.waking import Waking
 from barrel_p2p.entities.routing.probes import Pongs
 from barrel_p2p.entities.routing.router import Router
@@ -58,6 +59,7 @@ log = logging.getLogger("barrel_p2p.entities")
 
 RESTART_DRAIN_S: Final = 2.0  # How long a process may finish its calls when an operator restarts it.
 LEAVE_S: Final = 5.0  # The timeout of a handover that makes no progress. The store or other hosts may be down.
+MANY_QUEUED: Final = 1000  # A key that waits behind so many others for a slot gives up its process.
 PROGRESS_POLL_S: Final = 0.5  # The poll interval while a stopping node hands its entities over.
 
 
@@ -96,7 +98,7 @@ class HostDriver(Driver):
         self.machine = machine
         super().__init__(machine, context)
         self.kind = kind
-        self.health = Health(context, kind, options.drain_timeout)
+        self.health = Health(context, kind, options)
         self.make = make
         self.options = options
         self._router = router
@@ -113,11 +115,13 @@ class HostDriver(Driver):
         self.migration = make_migration(states, machine.views, self.edit)
         self.acks = AckReceiver(context, self._entities, self.edit, send)
         self.holds = Holds(context, router.acks, self.edit)
-        self.reminders = OwnReminders(states, self.migration, self.health, self.holds)
         self.atomic = AtomicMethods(context)
         self.waking = Waking(context, self.edit, self.has_process, self.health.reminder_crashed)
-        self.alarms = Alarms(
-            states, machine.views, self.edit, self.holds, self.waking, self.health.reminder_done, self._own_record
+        slots = Slots(options.max_running_reminders)
+        done = self.health.reminder_done
+        self.alarms = Alarms(states, machine.views, self.edit, self.holds, self.waking, slots, done, self._own_record)
+        self.reminders = OwnReminders(
+            states, self.migration, self.health, self.holds, slots, self.alarms, self._has_queued
         )
         states.due_changed = self.alarms.written
         states.layout.on_records.append(self.alarms.search)
@@ -398,6 +402,11 @@ class HostDriver(Driver):
     def _own_record(self, row: bytes) -> Record | None:
         entity = self._entities.get(Key(term_of(row)).id)
         return None if entity is None or entity.key.row() != row else self.reminders.own_record(entity)
+
+    def _has_queued(self, key: Key) -> None:
+        """A long backlog waits in the store. Its processes would fill the host, and each would have to move."""
+        if self.alarms.count_queued() >= MANY_QUEUED:
+            self._idle_checks.end_early(key)
 
     def _want(self, key: Key) -> None:
         self.tell(events.Find(key, self.context.name))

@@ -20,6 +20,7 @@ from msgspec import Struct
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.hosting.problems import Line, Problem, Problems, What
 from barrel_p2p.entities.keys import Key, log_fields, text_of
+from barrel_p2p.entities.options import KindOptions
 from barrel_p2p.entities.record.record import Reminder
 from barrel_p2p.entities.request import read_call
 from barrel_p2p.errors import CallTimeout, NodeDown, NoProc, Refused
@@ -130,8 +131,9 @@ class _Saving(Struct, gc=False):
 class Health:
     """The health of one kind on this host."""
 
-    def __init__(self, context: ServiceContext, kind: str, drain_timeout: float) -> None:
+    def __init__(self, context: ServiceContext, kind: str, options: KindOptions) -> None:
         self.kind = kind
+        self._is_late_by_design = options.max_running_reminders is not None
         self._context = context
         self._telemetry = context.telemetry
         self._listeners = context.telemetry.listeners
@@ -142,6 +144,7 @@ class Health:
         self._busy: dict[Activity, ServerLoop] = {}  # These entities run a callback. The oldest comes first.
         self._watch = StuckWatch(context.runtime, STUCK_S, self._running, self._warn_stuck)
         self._beside: dict[Activity, _Beside] = {}  # These entities run a concurrent reminder. The oldest comes first.
+        drain_timeout = options.drain_timeout
         self._reminder_watch = StuckWatch(context.runtime, drain_timeout, self._reminders, self._warn_of_reminder)
         self._is_stopping = False
         self._is_stopped = False
@@ -361,7 +364,9 @@ class Health:
         """A reminder begins ``seconds`` after its time. Call this for each reminder, however small the delay is."""
         self.has_run_reminders = True
         self._telemetry.record(instruments.REMINDER_DELAY, max(0.0, seconds), self.kind)
-        if seconds >= LATE_S and not self._problems.has("reminder fails", key, REMINDER, name=name):
+        if seconds < LATE_S or self._is_late_by_design:
+            return
+        if not self._problems.has("reminder fails", key, REMINDER, name=name):
             line = Line(logging.WARNING, "runs handle_reminder(%s) %.0f s late", (text_of(name), seconds), name)
             self.report("reminder late", key, REMINDER, f"{text_of(name)}: {seconds:.0f} s late", line, name=name)
 
@@ -369,7 +374,7 @@ class Health:
         """``crashed`` calls this for an exception of ``handle_reminder``. Call it for other failures."""
         if self.is_caused_by_stop(error):
             line = Line(logging.INFO, "runs handle_reminder(%s) again later, because its host stops", (text_of(name),))
-            self._problems.write(key, REMINDER, line)
+            self._problems.log("host stops", key, REMINDER, line)
             return
         self._telemetry.count(instruments.REMINDER_FAILURES, self.kind)
         trace = user_traceback(error) if has_trace and not isinstance(error, Refused) else None
@@ -411,6 +416,10 @@ class Health:
     def report(self, what: What, key: Key, method: str, detail: str, line: Line, *, name: str | None = None) -> None:
         self._problems.note(what, key, method, detail, name=name)
         self._problems.log(what, key, method, line)
+
+    def interrupted(self, activity: Activity, line: Line) -> None:
+        """A stop, a move or a backup may interrupt many keys at once."""
+        self._problems.log("interrupted", activity.key, activity.method.name, line)
 
     def problems(self) -> list[Problem]:
         """The entities that are stuck now, and those that have had a problem recently."""

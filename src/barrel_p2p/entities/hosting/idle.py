@@ -9,10 +9,12 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.hosting import events
 from barrel_p2p.entities.hosting.machine import END_SLICE
 from barrel_p2p.entities.hosting.process import IDLE_CHECKS, EntityLoop
+from barrel_p2p.entities.keys import Key
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.machine import EARLY
 
 SLICE: Final = 1024  # The number of entities checked per turn of the event loop.
+EARLY_TIMEOUT_S: Final = 1.0  # The idle timeout of an entity that is to end early.
 
 
 class IdleChecks:
@@ -41,6 +43,21 @@ class IdleChecks:
     def entity_started(self) -> None:
         self._started += 1
         self._plan_round()
+
+    def end_early(self, key: Key) -> None:
+        """End an entity if it has nothing to do in a moment. One that is still in use keeps its ``idle_timeout``."""
+        if self._idle_timeout is not None and key.id in self._entities:
+            self._timers.start(("early", key.id), EARLY_TIMEOUT_S / 2, self._check_early, key, None)
+
+    def _check_early(self, key: Key, taken: int | None) -> None:
+        """``taken`` is the number of messages that the entity had handled at the first check."""
+        entity = self._entities.get(key.id)
+        if entity is None:
+            return
+        if taken is None:
+            self._timers.start(("early", key.id), EARLY_TIMEOUT_S / 2, self._check_early, key, entity.process.taken)
+        elif entity.process.taken == taken and entity.has_nothing_to_do():
+            self._tell(events.Idle(key))
 
     def close(self) -> None:
         self._timers.close()

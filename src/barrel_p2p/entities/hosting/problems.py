@@ -20,6 +20,7 @@ from barrel_p2p.support.repeat_log import PERIOD_S, Logged, log_counts
 log = logging.getLogger("barrel_p2p.entities")
 
 What = Literal["crashing", "stuck", "blocking", "overloaded", "reminder fails", "reminder late"]
+Event = What | Literal["interrupted", "host stops"]  # The others are only logged.
 
 # None of these bounds was measured.
 MAX_LINES: Final = 10  # The most keys that get their own log line, per problem, method and period.
@@ -57,8 +58,8 @@ class Problems:
         self._clock = clock
         self._kind = kind
         self._listed: dict[What, dict[Hashable, Problem]] = {}
-        self._logged: dict[tuple[What, str], dict[Hashable, Logged]] = {}
-        self._unlogged: Counter[tuple[What, str]] = Counter()
+        self._logged: dict[tuple[Event, str], dict[Hashable, Logged]] = {}
+        self._unlogged: Counter[tuple[Event, str, int]] = Counter()  # by event, method and level
         self._timers = Timers(clock)
 
     def note(self, what: What, key: Key, method: str, detail: str, *, name: str | None = None) -> None:
@@ -93,13 +94,13 @@ class Problems:
         oldest = self._clock.now() - LISTED_S
         return [each for listed in self._listed.values() for each in listed.values() if each.last >= oldest]
 
-    def log(self, what: What, key: Key, method: str, line: Line) -> None:
+    def log(self, what: Event, key: Key, method: str, line: Line) -> None:
         """Log a line, unless it is a repetition or too many keys have the same problem."""
         logged = self._logged.setdefault((what, method), {})
         if (earlier := logged.get((key.id, line.cause))) is not None:
             earlier.repetitions += 1
         elif len(logged) >= MAX_LINES:
-            self._unlogged[what, method] += 1
+            self._unlogged[what, method, min(line.level, logging.WARNING)] += 1
         else:
             logged[key.id, line.cause] = self.write(key, method, line)
         self._timers.ensure("period", PERIOD_S, self._end_period)
@@ -120,9 +121,10 @@ class Problems:
             log_counts(log, logged)
             if not logged:
                 del self._logged[what, method]
-        for (what, method), count in self._unlogged.items():
+        for (what, method, level), count in self._unlogged.items():
             text = "%s: %d more reports of '%s' in %s within %g s were not logged one by one"
-            log.warning(text, self._kind, count, what, method, PERIOD_S, extra={"kind": self._kind, "method": method})
+            extra = {"kind": self._kind, "method": method}
+            log.log(level, text, self._kind, count, what, method, PERIOD_S, extra=extra)
         self._unlogged.clear()
         oldest = self._clock.now() - LISTED_S
         for listed in self._listed.values():

@@ -5,16 +5,24 @@ learns of them from its own writes, and searches the store regularly and after e
 searches that follow such a change come quickly, because the former owner may still be writing.
 
 A time here is only a hint. The record is read before its entity is woken, and the entity has the last word.
+A row passes through these tables::
+
+    _times --> _due --> its record is read --> _woken --> its reminder runs
+                             ^     |
+                             |     v  without a slot
+                             _queue
+
+A due row is read even while no slot is free. Only its record tells a reminder from the upkeep of replies and holds,
+which must not wait behind a backlog.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Mapping
 from contextvars import Context
 from functools import partial
-from heapq import heapify, heappop, heappush
 from typing import Final
 
 from msgspec import Struct
@@ -23,11 +31,14 @@ from barrel_p2p.cluster.reminders.attempts import SUSPECTS_AT_ONCE, TURN_S, susp
 from barrel_p2p.entities.atomic.holds import Holds
 from barrel_p2p.entities.hosts.views import Views
 from barrel_p2p.entities.keys import Key, describe, term_of
+from barrel_p2p.entities.options import MAX_RUNNING
 from barrel_p2p.entities.record import pages
 from barrel_p2p.entities.record import record as records
 from barrel_p2p.entities.record.record import Edit, Record, Reminder, ReminderId
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.reminders.attempts import RETRY, retry_ms
+from barrel_p2p.entities.reminders.slots import Slots
+from barrel_p2p.entities.reminders.timetable import Backlog, Timetable
 from barrel_p2p.entities.reminders.waking import Waking
 from barrel_p2p.entities.request import REMIND
 from barrel_p2p.errors import CallError, StaleEpoch, StateUnavailable
@@ -36,6 +47,7 @@ from barrel_p2p.process.names import entity
 from barrel_p2p.storage import due
 from barrel_p2p.storage.contract import PARTS
 from barrel_p2p.support.clock import Timers
+from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 
 log = logging.getLogger("barrel_p2p.reminders")
@@ -46,7 +58,9 @@ SCAN_S: Final = 600.0  # The poll interval of a store without an index.
 MAX_TIMES: Final = 50_000  # The number of due times in memory (some 10 MB) at which a search of an index pauses.
 MAX_NEW: Final = 100  # The most keys that are woken concurrently. Keys slower than ``SLOW_S`` don't count.
 SLOW_S: Final = 1.0
-MAX_RINGING: Final = 10_000
+MAX_RINGING: Final = 2 * MAX_RUNNING  # The keys with a slot, and as many whose records a slow store still reads.
+SLICE: Final = 1000  # The most rows that become due per turn of the event loop.
+UPKEEP_MS: Final = 300_000  # A waiting record with holds is read again after this time, so that they don't expire.
 MAX_FAILING: Final = 100_000  # The most keys with a backoff. Further keys are retried at each search.
 
 
@@ -73,6 +87,7 @@ class Alarms:
         edit: Edit,
         holds: Holds,
         waking: Waking,
+        slots: Slots,
         removed: Callable[[Key, str], None],
         known: Callable[[bytes], Record | None],
     ) -> None:
@@ -82,10 +97,13 @@ class Alarms:
         self._edit = edit
         self._holds = holds
         self._waking = waking
+        self._slots = slots
         self._removed = removed
         self._known = known
-        self._times: dict[bytes, int] = {}  # by row
-        self._heap: list[tuple[int, bytes]] = []  # It also has outdated times.
+        self._times = Timetable()  # These rows are due soon.
+        self._due = Timetable()  # These are due, and have not been read.
+        self._queue = Timetable()  # These have due reminders, and wait for a slot.
+        self._woken = Timetable()  # These have a slot, and due reminders that have not begun.
         self._ahead_ms = round(2000 * SEARCH_S)
         self._room = asyncio.Event()
         self._ringing: dict[bytes, asyncio.Task[None]] = {}
@@ -94,10 +112,12 @@ class Alarms:
         self._failures: dict[bytes, dict[str, _Failure]] = {}
         self._turns = {level: asyncio.Semaphore(most) for level, most in SUSPECTS_AT_ONCE.items()}
         self._timers = Timers(states.context.calendar)
+        self._errors = RepeatLog(log, logging.ERROR, states.context.runtime.loop)
         self._searching: asyncio.Task[None] | None = None
         self._is_on = False
         self._is_paused = False
         self._is_first_search = False
+        slots.freed = self._plan_ringing
 
     def start(self) -> None:
         """The kind may have due records. Before this call, nothing is searched or woken."""
@@ -110,11 +130,12 @@ class Alarms:
         """The search finds the reminders that were woken just before the pause, and have not begun."""
         self._is_paused = False
         self.search()
-        self._set_timer()
+        self._plan_ringing()
 
     async def close(self) -> None:
         self._is_on = False
         self._timers.close()
+        self._errors.close()
         await cancel_and_wait(*self._ringing.values(), self._searching)
 
     # --- what is due --------------------------------------------------------------------------------------------------
@@ -124,35 +145,73 @@ class Alarms:
         if due_ms is None:
             self._take_failures(row, {})
         self._deferred.pop(row, None)
-        self._times.pop(row, None)
+        self._times.discard(row)
+        self._due.discard(row)
+        self._queue.discard(row)
         if due_ms is not None:
             self._offer(row, due_ms)
 
     def look_at(self, row: bytes) -> None:
         """Another host may have written a record."""
+        self._queue.discard(row)
         self._offer(row, self._context.calendar.wall_ms())
+
+    def began(self, row: bytes, name: str, record: Record) -> None:
+        """A reminder runs on this host. The other due reminders of its record still wait."""
+        if row in self._woken:
+            others = [due_ms for each, due_ms in self._due_times(row, record).items() if each != name]
+            self._woken.put_all(row, others)
+
+    def backlog(self) -> Backlog:
+        """It asks no store, so it counts up to ``MAX_TIMES`` keys."""
+        tables = self._due, self._queue, self._woken
+        first_ms = min(table.first_ms() for table in tables)
+        oldest_s = max(self._context.calendar.wall_ms() - first_ms, 0) / 1000
+        return Backlog(sum(table.count_reminders() for table in tables), oldest_s)
+
+    def count_queued(self) -> int:
+        """The number of keys that wait for a slot."""
+        return len(self._queue)
+
+    def _count_rows(self) -> int:
+        return len(self._times) + len(self._due) + len(self._queue)
 
     def _offer(self, row: bytes, due_ms: int) -> None:
         """A full host leaves a time to its next search, unless that is a scan, which may come too late."""
-        if len(self._times) < MAX_TIMES or self._ahead_ms > 2000 * SEARCH_S:
+        if self._count_rows() < MAX_TIMES or self._ahead_ms > 2000 * SEARCH_S:
             self._add(row, due_ms)
 
     def _add(self, row: bytes, due_ms: int) -> None:
         if not self._is_on or due_ms > self._horizon_ms() or not self._is_ours(row):
             return
-        if due_ms < self._times.get(row, due_ms + 1):
-            self._times[row] = due_ms
-            if len(self._heap) > 2 * len(self._times) + MAX_NEW:
-                self._heap = [(at_ms, each) for each, at_ms in self._times.items()]
-                heapify(self._heap)
-            else:
-                heappush(self._heap, (due_ms, row))
-            if self._heap[0][0] == due_ms:
-                self._set_timer()
+        if due_ms >= min(self._times.time_of(row), self._due.time_of(row), self._queue.time_of(row)):
+            return
+        if due_ms <= self._context.calendar.wall_ms():
+            self._times.discard(row)
+            self._become_due(row, due_ms)
+            self._plan_ringing()
+        else:
+            self._add_later(row, due_ms)
+
+    def _add_later(self, row: bytes, due_ms: int) -> None:
+        self._times.put(row, due_ms)
+        if self._times.first_ms() == due_ms:
+            self._set_timer()
+
+    def _become_due(self, row: bytes, due_ms: int) -> None:
+        if row in self._ringing:
+            self._deferred[row] = min(due_ms, self._deferred.get(row, due_ms))
+        else:
+            self._due.put(row, int(min(due_ms, self._queue.time_of(row))))
+            self._queue.discard(row)
 
     def _is_ours(self, row: bytes) -> bool:
         """While keys of a partition wait here for their move, only this host learns of the reminders that they set."""
-        return self._views.may_start[row[0]] or bool(self._views.started[row[0]])
+        return self._may_start(row) or bool(self._views.started[row[0]])
+
+    def _may_start(self, row: bytes) -> bool:
+        """Only such rows wait here for a slot. The searches of their owner find the others."""
+        return self._views.may_start[row[0]]
 
     def _horizon_ms(self) -> int:
         calendar = self._context.calendar
@@ -168,6 +227,8 @@ class Alarms:
             if self._searching is not None:
                 self._searching.cancel()
             self._failures = {row: names for row, names in self._failures.items() if self._is_ours(row)}
+            self._queue.keep_only(self._may_start)
+            self._woken.keep_only(self._may_start)
             self._is_first_search = True
             self._searching = start_task(self._search_regularly(), self._context.runtime.loop, context=Context())
 
@@ -178,6 +239,8 @@ class Alarms:
                 shortest, longest = await self._search_once()
                 failed_s = 0.0
             except Exception as error:  # the store may be the user's
+                if not failed_s:  # A change of the roster breaks off the long search of a backlog. That is no outage.
+                    pause = FIRST_PAUSE_S
                 if failed_s < SEARCH_S <= failed_s + min(pause, SEARCH_S):
                     log.warning("the reminders of %s wait until their store can be read: %r", self._states.kind, error)
                 shortest, longest, failed_s = 0.0, SEARCH_S, failed_s + min(pause, SEARCH_S)
@@ -205,7 +268,8 @@ class Alarms:
         self._add(row, due_ms)
 
     async def _found_when_room(self, row: bytes, due_ms: int) -> None:
-        while len(self._times) >= MAX_TIMES and row not in self._times:
+        tables = self._times, self._due, self._queue, self._ringing
+        while self._count_rows() >= MAX_TIMES and not any(row in table for table in tables):
             self._room.clear()
             await self._room.wait()
         self._add(row, due_ms)
@@ -213,35 +277,53 @@ class Alarms:
     # --- waking -------------------------------------------------------------------------------------------------------
 
     def _set_timer(self) -> None:
-        has_room = len(self._new) < MAX_NEW and len(self._ringing) < MAX_RINGING
-        if self._heap and has_room and not self._is_paused:
-            self._timers.start("due", max(self._heap[0][0] - self._context.calendar.wall_ms(), 1) / 1000, self.ring_due)
+        if self._times:
+            wait_ms = max(self._times.first_ms() - self._context.calendar.wall_ms(), 1)
+            self._timers.start("due", wait_ms / 1000, self._time_has_come)
 
-    def ring_due(self) -> None:
-        if self._is_paused:
-            return
-        wall_ms, heap = self._context.calendar.wall_ms(), self._heap
-        while heap and heap[0][0] <= wall_ms and len(self._new) < MAX_NEW and len(self._ringing) < MAX_RINGING:
-            due_ms, row = heappop(heap)
-            if self._times.get(row) != due_ms:
-                continue
-            del self._times[row]
-            if row in self._ringing:
-                self._deferred[row] = due_ms
-            elif self._is_ours(row):
-                self._ringing[row] = start_task(self._ring(row), self._context.runtime.loop, context=Context())
-                self._new.add(row)
-                self._timers.start(row, SLOW_S, self._make_way, row)
-        if len(self._times) <= MAX_TIMES * 0.9:
-            self._room.set()
+    def _time_has_come(self) -> None:
+        wall_ms = self._context.calendar.wall_ms()
+        for _ in range(SLICE):
+            if self._times.first_ms() > wall_ms:
+                break
+            self._become_due(*self._times.pop())
         self._set_timer()
+        self._ring_due()
+
+    def _plan_ringing(self) -> None:
+        if self._next_table() is not None:
+            self._timers.ensure("ring", 0.001, self._ring_due)
+
+    def _next_table(self) -> Timetable | None:
+        """The table whose earliest row may ring now."""
+        if self._is_paused or len(self._new) >= MAX_NEW or len(self._ringing) >= MAX_RINGING:
+            return None
+        if self._queue and self._slots.has_free() and self._queue.first_ms() <= self._due.first_ms():
+            return self._queue
+        return self._due or None
+
+    def _ring_due(self) -> None:
+        while (table := self._next_table()) is not None:
+            row, _ = table.pop()
+            if self._is_ours(row):
+                self._begin_ringing(row)
+        if self._count_rows() <= MAX_TIMES * 0.9:
+            self._room.set()
+
+    def _begin_ringing(self, row: bytes) -> None:
+        has_slot = self._slots.has_free()
+        if has_slot:
+            self._slots.hold(row)
+        self._ringing[row] = start_task(self._ring(row, has_slot), self._context.runtime.loop, context=Context())
+        self._new.add(row)
+        self._timers.start(row, SLOW_S, self._make_way, row)
 
     def _make_way(self, row: bytes) -> None:
         self._new.discard(row)
         if self._is_on:
-            self.ring_due()
+            self._ring_due()
 
-    async def _ring(self, row: bytes) -> None:
+    async def _ring(self, row: bytes, has_slot: bool) -> None:
         states = self._states
         try:
             if pages.is_page(row):
@@ -259,18 +341,42 @@ class Alarms:
                 self._add(row, due_ms)
             elif self._has_old_replies(record):
                 await self._edit(Key(term_of(row)), lambda record: record)  # Each write ages and drops replies.
+            elif not has_slot and self._due_times(row, record):
+                self._enqueue(row, record)
             elif record.reminders or record.holds:
-                await self._run_reminders(row, record)
+                await self._run_reminders(row, record, has_slot)
         except Exception as error:  # the store may be the user's
             if not isinstance(error, (StateUnavailable, StaleEpoch)):
-                log.error("the reminders of %s can't run: %r", describe(states.kind, row), error)
+                self._errors.log(
+                    type(error).__name__, f"the reminders of {describe(states.kind, row)} can't run: {error!r}"
+                )
             self.written(row, retry_ms(self._context, SEARCH_S))
         finally:
             del self._ringing[row]
             self._timers.cancel(row)
+            self._woken.discard(row)
             if row in self._deferred:
                 self._add(row, self._deferred.pop(row))
+            if has_slot:
+                self._slots.release(row)
             self._make_way(row)
+
+    def _due_times(self, row: bytes, record: Record) -> dict[str, int]:
+        """The reminders that may run now, each with its time."""
+        failures = self._failures.get(row, {})
+        wall_ms = self._context.calendar.wall_ms()
+        times = {name: _due_ms(name, reminder, failures) for name, reminder in record.reminders.items()}
+        return {name: due_ms for name, due_ms in times.items() if due_ms <= wall_ms}
+
+    def _enqueue(self, row: bytes, record: Record) -> None:
+        if not self._may_start(row):
+            return
+        self._queue.put_all(row, list(self._due_times(row, record).values()))
+        wall_ms = self._context.calendar.wall_ms()
+        # A search reports only the earliest time of a record, which stays the same while the record waits.
+        later = [each.due_ms for each in record.reminders.values() if wall_ms < each.due_ms < wall_ms + UPKEEP_MS]
+        if later or record.holds or record.aging_ms() is not None:
+            self._add_later(row, min(later, default=wall_ms + UPKEEP_MS))
 
     def _has_old_replies(self, record: Record) -> bool:
         """Whether a due record needs a write for its replies."""
@@ -288,19 +394,25 @@ class Alarms:
                 self._removed(Key(term_of(row)), name)
         return failures
 
-    async def _run_reminders(self, row: bytes, record: Record) -> None:
+    async def _run_reminders(self, row: bytes, record: Record, has_slot: bool) -> None:
         """Each reminder has its own backoff, so one that keeps failing doesn't stop the others of its key."""
         context, reminders = self._context, record.reminders
         key = Key(context.codec.decode_stored(record.key) if record.key else term_of(row))
+        waiting = list(self._due_times(row, record).values())
         before = self._take_failures(row, reminders)
         failures = {name: each for name, each in before.items() if _has(record, each.reminder)}
         later: list[int] = []
+        has_called = False
         for name, reminder in sorted(reminders.items(), key=lambda item: item[1].at_ms):
             failure = failures.get(name)
-            due_ms = reminder.due_ms if failure is None else max(reminder.due_ms, failure.until_ms)
-            if due_ms > context.calendar.wall_ms():
+            due_ms = _due_ms(name, reminder, failures)
+            is_outranked = has_called and self._queue.first_ms() < due_ms
+            if due_ms > context.calendar.wall_ms() or is_outranked or not has_slot:
                 later.append(due_ms)
                 continue
+            if not has_called:
+                self._woken.put_all(row, waiting)
+            has_called = True
             began = context.now()
             if await self._call_in_turn(row, key, name, reminder):
                 failures.pop(name, None)
@@ -345,6 +457,13 @@ class Alarms:
         finally:
             self._waking.names.pop(key.id, None)
         return True
+
+
+def _due_ms(name: str, reminder: Reminder, failures: Mapping[str, _Failure]) -> int:
+    failure = failures.get(name)
+    if failure is None or failure.reminder != reminder.id(name):
+        return reminder.due_ms
+    return max(reminder.due_ms, failure.until_ms)
 
 
 def _has(record: Record, id_: ReminderId) -> bool:

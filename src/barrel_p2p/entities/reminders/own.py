@@ -26,6 +26,7 @@ from barrel_p2p.entities.record.record import Change, Record, Reminder
 from barrel_p2p.entities.record.schema import parameter_converter, parameter_hint, takes
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.reminders.attempts import Attempts
+from barrel_p2p.entities.reminders.slots import Slots
 from barrel_p2p.entities.request import REMIND, Call
 from barrel_p2p.errors import BarrelError, Refused
 from barrel_p2p.migrations.entity_reminders import ReminderMigration
@@ -64,6 +65,13 @@ class Health(Protocol):
     def reminder_done(self, key: Key, name: str, /) -> None: ...
 
 
+class Waker(Protocol):
+    """What wakes the entities of this host. ``Alarms`` describes the members."""
+
+    def written(self, row: bytes, due_ms: int | None, /) -> None: ...
+    def began(self, row: bytes, name: str, record: Record, /) -> None: ...
+
+
 class Reminded(EntityProcess, Protocol):
     """What reminders need of their process. ``EntityLoop`` describes the members."""
 
@@ -85,15 +93,30 @@ class _Attempt(Struct):
 class OwnReminders:
     """The reminders of the entities of one kind, on one host.
 
+    Args:
+        queued: Called with a key that has set a reminder which is due at once, and may have to wait for a slot.
+
     Attributes:
         is_paused: No reminder begins, because a backup or a restore runs.
     """
 
-    def __init__(self, states: StateStore, migration: ReminderMigration, health: Health, holds: Holds) -> None:
+    def __init__(
+        self,
+        states: StateStore,
+        migration: ReminderMigration,
+        health: Health,
+        holds: Holds,
+        slots: Slots,
+        waker: Waker,
+        queued: Callable[[Key], None],
+    ) -> None:
         self._context = states.context
         self._migration = migration
         self._health = health
         self._holds = holds
+        self._slots = slots
+        self._waker = waker
+        self._queued = queued
         # These reminders of ``init`` wait for a due one of their name, each with its seconds and payload.
         self._postponed: dict[EntityProcess, dict[str, tuple[float, bytes]]] = {}
         self._attempts = Attempts(states.context)
@@ -129,10 +152,14 @@ class OwnReminders:
             return
         self._postponed.get(entity, {}).pop(name, None)
         at_ms = self._context.calendar.wall_ms() + round(seconds * 1000)
-        runner = self._attempts.runner if seconds <= 0 and not entity.is_leaving else 0
+        # A crash costs a noted reminder an attempt, so one that may wait for a slot gets its note when it begins.
+        may_wait = self._slots.is_limited or not self._slots.has_free()
+        runner = self._attempts.runner if seconds <= 0 and not (entity.is_leaving or may_wait) else 0
         reminder = Reminder(at_ms, payload, self._context.rng.getrandbits(63), runner=runner)
         key = stored_key(self._context, entity.key)
         await entity.change(lambda record: record.with_reminder(key, name, reminder))
+        if seconds <= 0 and may_wait:
+            self._queued(entity.key)
 
     async def _is_due(self, entity: EntityProcess, name: str) -> bool:
         if self._migration.is_pending:
@@ -149,10 +176,12 @@ class OwnReminders:
         self._health.reminder_ended(entity.key, name)
 
     def own_record(self, entity: EntityProcess) -> Record | None:
-        """The stored record, if the process has set a reminder that it may run at once. Waking it needs no read."""
+        """The stored record, if the process has set a reminder that may be due at once. Waking it needs no read."""
         record = entity.lease.latest
         if record.holds or not (entity.lease.is_stored and entity.lease.is_valid()):
             return None
+        if self._slots.is_limited:
+            return record if record.reminders else None
         return record if any(each.runner == self._attempts.runner for each in record.reminders.values()) else None
 
     # --- running ------------------------------------------------------------------------------------------------------
@@ -166,24 +195,31 @@ class OwnReminders:
             return Refused("another reminder is running")
         if self.is_paused:  # The end of the pause begins a search, which finds the reminder again.
             return DONE
+        row = self._slots.row_of(entity.key)
+        if not self._slots.is_open_to(row):  # Another host has woken the entity. It now waits for its turn here.
+            self._waker.written(row, entity.lease.latest.due_ms() or self._context.calendar.wall_ms())
+            return DONE
         self._beginning[entity] = None
+        self._slots.hold(row)
         try:
-            return await self._begin(entity, call, name)
+            return await self._begin(entity, call, name, row)
         finally:
             del self._beginning[entity]
+            self._slots.release(row)
 
     def running(self) -> list[EntityProcess]:
         """The processes whose reminders run, or are about to."""
         return list({**self._beginning, **self._running})
 
-    async def _begin(self, entity: Reminded, call: Call, name: str) -> Any:
+    async def _begin(self, entity: Reminded, call: Call, name: str, row: bytes) -> Any:
         try:
             reminder = await self._begin_if_due(entity, name)
         except BarrelError as error:
             return self._refuse(entity, name, error)
         if reminder is None:
             return DONE
-        return await entity.run_reminder(call, partial(self._run, entity, name, reminder))
+        self._waker.began(row, name, entity.lease.latest)
+        return await entity.run_reminder(call, partial(self._run, entity, name, reminder, row))
 
     def _refuse(self, entity: Reminded, name: str, error: BarrelError) -> Refused:
         """The store or the payload has failed. The entity can go on."""
@@ -221,7 +257,7 @@ class OwnReminders:
         else:
             await entity.write(lambda record: record)
 
-    async def _run(self, entity: Reminded, name: str, reminder: Reminder) -> Any:
+    async def _run(self, entity: Reminded, name: str, reminder: Reminder, row: bytes) -> Any:
         """Return the answer to the call. Raises ``Stop`` if the handler has crashed."""
         reminder_id = reminder.id(name)
         inherited = entity.lease.inherited.get(name)
@@ -230,6 +266,7 @@ class OwnReminders:
         if reminder.has_moved:
             run.former_row = next(iter(entity.key.former_rows()), None)
         attempt = self._running[entity] = _Attempt(name, reminder, run)
+        self._slots.hold(row)  # A concurrent run outlasts ``handle``.
         try:
             result = await self._try(entity, attempt)
             if isinstance(result, Refused):
@@ -240,6 +277,7 @@ class OwnReminders:
             return self._refuse(entity, name, error)
         finally:
             del self._running[entity]
+            self._slots.release(row)
         self._health.reminder_ended(entity.key, name)
         return Stop(result.reason, DONE) if isinstance(result, Stop) else DONE
 
