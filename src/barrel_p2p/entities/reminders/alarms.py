@@ -57,6 +57,7 @@ SEARCH_S: Final = 15.0  # The poll interval of an index. Each search looks two i
 SCAN_S: Final = 600.0  # The poll interval of a store without an index.
 MAX_TIMES: Final = 50_000  # The number of due times in memory (some 10 MB) at which a search of an index pauses.
 MAX_NEW: Final = 100  # The most keys that are woken concurrently. Keys slower than ``SLOW_S`` don't count.
+MAX_NEW_UNREADY: Final = 8  # The same while the host catches up. Each step of that would wait for a busy store.
 SLOW_S: Final = 1.0
 MAX_RINGING: Final = 2 * MAX_RUNNING  # The keys with a slot, and as many whose records a slow store still reads.
 SLICE: Final = 1000  # The most rows that become due per turn of the event loop.
@@ -117,6 +118,7 @@ class Alarms:
         self._is_on = False
         self._is_paused = False
         self._is_first_search = False
+        self._has_been_ready = False
         slots.freed = self._plan_ringing
 
     def start(self) -> None:
@@ -296,11 +298,15 @@ class Alarms:
 
     def _next_table(self) -> Timetable | None:
         """The table whose earliest row may ring now."""
-        if self._is_paused or len(self._new) >= MAX_NEW or len(self._ringing) >= MAX_RINGING:
+        if self._is_paused or len(self._new) >= self._most_new() or len(self._ringing) >= MAX_RINGING:
             return None
         if self._queue and self._slots.has_free() and self._queue.first_ms() <= self._due.first_ms():
             return self._queue
         return self._due or None
+
+    def _most_new(self) -> int:
+        self._has_been_ready = self._has_been_ready or self._states.is_ready()
+        return MAX_NEW if self._has_been_ready else MAX_NEW_UNREADY
 
     def _ring_due(self) -> None:
         while (table := self._next_table()) is not None:
