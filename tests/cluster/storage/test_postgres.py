@@ -9,6 +9,7 @@ import random
 import socket
 import subprocess
 import sys
+import threading
 import traceback
 from collections.abc import AsyncIterator, Callable, Iterator
 
@@ -21,6 +22,7 @@ from barrel_p2p.storage.postgres import batches, session
 from barrel_p2p.storage.postgres import store as store_module
 from barrel_p2p.support.backoff import Backoff
 from harness.async_tests import async_fixture
+from harness.net.discovery import resolving
 from harness.net.wire import Wire, skip_without_namespaces
 from harness.storage.postgres import PASSWORD, USER, Postgres, programs
 from harness.storage.relay import Link, Relay
@@ -555,6 +557,28 @@ async def test_a_silent_host_does_not_hide_the_next_host(
         assert (await taking)[1] is None
     for writer in accepted:
         writer.close()
+
+
+async def test_a_slow_lookup_does_not_use_up_the_time_of_the_login(url, new_store, monkeypatch, caplog) -> None:
+    answers, resolve = threading.Event(), socket.getaddrinfo
+
+    def getaddrinfo(host, *rest, **more):
+        answers.wait(60)
+        return resolve("127.0.0.1", *rest, **more)
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    monkeypatch.setattr(session, "CONNECT_S", 3.0)
+    store = new_store(url.replace("127.0.0.1", "db.test"))
+    await error_of(store, "DNS has not resolved db.test")
+    await asyncio.sleep(session.CONNECT_S)
+    answers.set()
+    assert (await store.take("cart", b"ann"))[1] is None
+    assert "can't be used" not in caplog.text
+
+
+async def test_a_failed_lookup_blames_dns(url, new_store, monkeypatch) -> None:
+    resolving(monkeypatch, {})
+    await error_of(new_store(url.replace("127.0.0.1", "db.test")), "DNS can't resolve db.test")
 
 
 async def test_the_limit_of_the_login_does_not_cover_the_statements_after_it(

@@ -7,7 +7,7 @@ import re
 from typing import Final
 from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 
-from barrel_p2p.storage.postgres import parameters
+from barrel_p2p.storage.postgres import parameters, system_roots
 
 _HOST: Final = re.compile(r"(?:\[[^\[\]]+\]|[^\[\]:\s]+)(?::([0-9]{1,5}))?")
 _ENCODE: Final = "Percent-encode special characters in the password, for example @ as %40, / as %2F and # as %23"
@@ -59,6 +59,7 @@ class Address:
 
     Attributes:
         connect_timeout: Seconds, if the URL sets them.
+        trusts_system: The authorities of the system prove the server.
         is_foreign: The tables in use are not where psql would make them, and another URL has made them.
     """
 
@@ -90,6 +91,7 @@ class Address:
             host_count = len(self._query.get("host", "").split(","))
             self._query["port"] = ",".join([self._query["port"]] * host_count)
         self.connect_timeout = parameters.timeout_of(given)
+        self.trusts_system = parameters.trusts_system(given)
         self.has_service = "service" in given
         self._shown = f"PostgreSQL at {hosts}{parts.path}" if hosts else "PostgreSQL"
         password = login.partition(":")[2]
@@ -100,6 +102,8 @@ class Address:
         return self._shown
 
     def url(self) -> str:
+        if self.trusts_system:  # An update of the system may have removed the earlier file.
+            self._query["sslrootcert"] = system_roots.first_file()
         return f"{self._before}{','.join(self._hosts)}{self._path}?{urlencode(self._query)}"
 
     def rotate(self) -> None:

@@ -68,6 +68,8 @@ class Batches:
     def obstacle(self, row: PrimaryKey | tuple[()]) -> str:
         if self._outage is not None:
             return f"{self._address} can't be used: {self._outage}. Check the database, the network and the store's URL"
+        if self._session.resolving is not None:
+            return f"{self._address} isn't reached yet, because DNS has not resolved {self._session.resolving}"
         if any(request.locked and request.row == row for request in self._waiting):
             return self._locked()
         return f"{self._address} has not answered yet. Check the load of the database, and the network"

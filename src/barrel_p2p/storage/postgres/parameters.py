@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import os
 import re
-import ssl
 from collections.abc import Mapping
 from typing import Final
+
+from barrel_p2p.storage.postgres import system_roots
 
 # These only tune a connection. The store has its own name, encoding and timeouts, and only one server accepts writes.
 _IGNORED: Final = (
@@ -65,14 +66,26 @@ def for_driver(given: Mapping[str, str]) -> dict[str, str]:
         kept["host"] = ",".join(f"[{address}]" if ":" in address else address for address in addresses)
     if ("ssl" in given or given.get("requiressl") == "1") and kept.get("sslmode") not in _ENCRYPTED:
         kept["sslmode"] = "require"
-    roots = given.get("sslrootcert", os.environ.get("PGSSLROOTCERT"))
-    if roots == "system" or given.get("channel_binding", os.environ.get("PGCHANNELBINDING")) == "require":
+    if _roots(given) == "system" or _demands_binding(given):
         # Both demand a proven server. asyncpg can't bind channels, so only the certificate can be that proof.
         kept["sslmode"] = "verify-full"
-        if roots == "system" or (roots is None and not _has_own_roots()):
-            paths = ssl.get_default_verify_paths()  # asyncpg would look for a file called "system"
-            kept["sslrootcert"] = paths.cafile or paths.openssl_cafile
+    if trusts_system(given):
+        kept["sslrootcert"] = system_roots.first_file()  # asyncpg would look for a file called "system"
     return kept
+
+
+def trusts_system(given: Mapping[str, str]) -> bool:
+    """Whether the authorities of the system prove the server."""
+    roots = _roots(given)
+    return roots == "system" or (roots is None and _demands_binding(given) and not _has_own_roots())
+
+
+def _roots(given: Mapping[str, str]) -> str | None:
+    return given.get("sslrootcert", os.environ.get("PGSSLROOTCERT"))
+
+
+def _demands_binding(given: Mapping[str, str]) -> bool:
+    return given.get("channel_binding", os.environ.get("PGCHANNELBINDING")) == "require"
 
 
 def _has_own_roots() -> bool:

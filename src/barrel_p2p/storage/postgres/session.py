@@ -11,12 +11,13 @@ import contextlib
 import logging
 import secrets
 from collections.abc import Iterable
+from functools import partial
 from typing import Any, Final
 
 from msgspec import Struct
 
 from barrel_p2p.errors import ConfigError
-from barrel_p2p.net.discovery.dns import HostResolver
+from barrel_p2p.net.discovery.dns import RESOLVE_TIMEOUT, HostResolver
 from barrel_p2p.storage.contract import ONE_PLACE
 from barrel_p2p.storage.postgres import sql
 from barrel_p2p.storage.postgres.address import Address
@@ -66,7 +67,11 @@ class _Unusable(Exception):
 
 
 class Session:
-    """Runs one statement at a time."""
+    """Runs one statement at a time.
+
+    Attributes:
+        resolving: The host name that it is looking up.
+    """
 
     def __init__(self, address: Address) -> None:
         try:
@@ -78,6 +83,7 @@ class Session:
         self._driver = asyncpg
         self._address = address
         self._resolver = HostResolver()
+        self.resolving: str | None = None
         self._name = f"barrel_p2p {secrets.token_hex(8)}"
         self._connection: Any = None
         self._is_pooled = False
@@ -94,10 +100,10 @@ class Session:
         self._statements.clear()
         limit = self._address.connect_timeout or CONNECT_S
         try:
-            async with asyncio.timeout(limit):
+            async with asyncio.timeout(limit) as login:
                 self._connection = await self._driver.connect(
                     self._address.url(),
-                    loop=ResolvingLoop(self._resolver),
+                    loop=ResolvingLoop(partial(self._resolve, login), trusts_system=self._address.trusts_system),
                     target_session_attrs="read-write",  # a replica would answer with old states
                     statement_cache_size=0,
                     timeout=None,
@@ -111,6 +117,23 @@ class Session:
         except Exception as error:  # the driver raises many kinds, of sockets, TLS and its parser
             return await self._failed_to_open(error)
         return None
+
+    async def _resolve(self, login: asyncio.Timeout, host: str) -> list[str]:
+        """The time of the login stands still meanwhile, because one silent name server would use all of it."""
+        loop = asyncio.get_running_loop()
+        left = (login.when() or 0.0) - loop.time()
+        login.reschedule(None)
+        self.resolving = host
+        try:
+            async with asyncio.timeout(RESOLVE_TIMEOUT):
+                return await self._resolver(host)
+        except TimeoutError:
+            raise OSError(f"DNS has not resolved {host} within {RESOLVE_TIMEOUT:g} s") from None
+        except OSError as error:
+            raise OSError(f"DNS can't resolve {host}: {error}") from None
+        finally:
+            self.resolving = None
+            login.reschedule(loop.time() + left)
 
     async def _failed_to_open(self, error: Exception) -> Outage | None:
         self._address.rotate()
