@@ -2,6 +2,8 @@
 
 import asyncio
 import weakref
+from collections import Counter
+from functools import partial
 
 import pytest
 
@@ -11,6 +13,7 @@ from barrel_p2p import (
     DynamicSupervisor,
     GenServer,
     StartError,
+    Stop,
     Supervisor,
     exit,
     is_alive,
@@ -50,6 +53,39 @@ async def test_children_stop_together_and_each_has_its_own_deadline(world):
 
     await (await world.start("a")).run(program)
     assert flushed == [1] * 200 + [4, 8]
+
+
+@story
+async def test_only_a_function_without_a_restart_ends_when_it_returns(world):
+    runs = Counter()
+
+    async def mail(label):
+        runs[label] += 1
+        await asyncio.sleep(10)
+        if label == "fails" and runs[label] == 1:
+            raise ConnectionError
+
+    class Mailer(GenServer):
+        async def init(self, label):
+            runs[label] += 1
+            self.set_timeout(10)
+
+        async def handle_info(self, message):
+            return Stop()
+
+    async def program():
+        start = partial(DynamicSupervisor.start_child, await DynamicSupervisor.start_link(intensity=10))
+        await start(mail, "function")
+        await start(partial(mail, "partial"))
+        await start(mail, "fails")
+        await start(mail, "given", restart="permanent")
+        await start(ChildSpec("spec", (mail, ("spec",))))
+        await start(Mailer, "class")
+        await start(Mailer.start_link, "start_link")
+        await asyncio.sleep(25)
+        assert runs == {"function": 1, "partial": 1, "fails": 2, "given": 3, "spec": 3, "class": 3, "start_link": 3}
+
+    await (await world.start("a")).run(program)
 
 
 @story
