@@ -21,7 +21,7 @@ async def offload(function: Callable[..., Result], /, *args: Any, node: HasRunti
 
     The event loop stays free meanwhile. Each node has as many workers as it may use processor cores, or as its option
     ``offload_workers`` says. Further jobs wait for a free worker. If the caller is cancelled, or its process gets an
-    exit signal, the worker of its job is killed.
+    exit signal, the worker of its job is killed. On Unix, so are the programs that the worker has started.
 
     Don't use this for a function that takes less than some milliseconds, because sending it costs a part of one. For
     code that only waits and shares objects with the program, use ``asyncio.to_thread``.

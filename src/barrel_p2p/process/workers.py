@@ -2,7 +2,8 @@
 
 Each node has a pool of workers. A thread of the node waits for each busy worker. The thread starts its worker with the
 first job, sends the job through a pipe, and reads the answer. Cancelling a job kills its worker, because Python can't
-interrupt a function from outside. The next job gets a new worker.
+interrupt a function from outside. The next job gets a new worker. Each worker leads a process group, so the programs
+that its functions have started end with it, however it ends.
 
 Workers are spawned, not forked. A forked one would share the event loop, the locks and the sockets of the node.
 """
@@ -19,6 +20,7 @@ import threading
 import traceback
 from collections.abc import Callable
 from multiprocessing.connection import Connection, wait
+from multiprocessing.process import BaseProcess
 from multiprocessing.util import Finalize, register_after_fork
 from typing import Any
 
@@ -55,7 +57,7 @@ class Workers:
         self.stopped = True
         self.threads.shutdown(wait=False)
         for worker in [*self.busy, *self.idle]:
-            worker.process.kill()
+            _kill(worker.process)
         for worker in self.idle:
             worker.process.join()
 
@@ -85,7 +87,7 @@ class Job:
         with self._lock:
             self._worker = worker
             if self._cancelled or workers.stopped:
-                worker.process.kill()
+                _kill(worker.process)
         try:
             answer = worker.ask(job)
         except (EOFError, OSError):
@@ -112,7 +114,7 @@ class Job:
         with self._lock:
             self._cancelled = True
             if self._worker is not None:
-                self._worker.process.kill()
+                _kill(self._worker.process)
 
 
 class _Worker:
@@ -124,7 +126,7 @@ class _Worker:
         self.process = context.Process(target=_work, args=(far,), name="barrel_p2p worker", daemon=True)
         self.ready = False
         stop_signals.start_shielded(self.process.start)
-        Finalize(self, self.process.kill, exitpriority=0)  # at exit, multiprocessing would send SIGTERM and wait
+        Finalize(self, _kill, (self.process,), exitpriority=0)  # at exit, multiprocessing would send SIGTERM and wait
         far.close()  # the end of the process must end our reading
 
     def ask(self, job: bytes) -> bytes:
@@ -134,8 +136,22 @@ class _Worker:
                 raise EOFError
             self._pipe.recv_bytes()
             self.ready = True
-        self._pipe.send_bytes(job)
-        return self._pipe.recv_bytes()
+        was_alive = self.process.is_alive()
+        try:
+            self._pipe.send_bytes(job)
+            return self._pipe.recv_bytes()
+        except (EOFError, OSError):
+            if was_alive and self.process.pid is not None:
+                self.process.join()  # It may still be exiting, and the signal would replace its status.
+                stop_signals.kill_group(self.process.pid)
+            raise
+
+
+def _kill(process: BaseProcess) -> None:
+    """Kill a worker and its group. If the worker ended earlier, its number may be that of another group by now."""
+    if process.is_alive() and process.pid is not None:
+        process.kill()  # It may not lead a group yet.
+        stop_signals.kill_group(process.pid)
 
 
 _PICKLING = (
@@ -177,6 +193,7 @@ def _death(name: str, worker: _Worker) -> str:
 
 def _work(pipe: Connection) -> None:
     stop_signals.ignore()
+    stop_signals.lead_group()
     multiprocessing.current_process().daemon = False  # A daemon may start no processes.
     register_after_fork(pipe, _begin_child)
     threading.Thread(target=_end_with_parent, daemon=True).start()
@@ -184,6 +201,7 @@ def _work(pipe: Connection) -> None:
         pipe.send_bytes(b"ready")
         while True:
             pipe.send_bytes(_answer(pipe.recv_bytes()))
+    _end()
 
 
 def _begin_child(pipe: Connection) -> None:
@@ -196,6 +214,12 @@ def _end_with_parent() -> None:
     parent = multiprocessing.parent_process()
     assert parent is not None
     wait([parent.sentinel])
+    _end()
+
+
+def _end() -> None:
+    """A child that a job has forked leads no group, and so ends alone."""
+    stop_signals.kill_group(os.getpid())
     os._exit(1)
 
 

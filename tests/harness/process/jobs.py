@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
 import threading
 import time
 from pathlib import Path
@@ -31,6 +32,16 @@ def work_for_ever(file: Path) -> None:
     file.write_text(str(os.getpid()))
     while True:
         time.sleep(0.01)
+
+
+def convert(file: Path, then: str = "waits") -> None:
+    """Start two programs, of which the second has its own session, and write their pids."""
+    programs = [subprocess.Popen(["sleep", "120"], start_new_session=escapes) for escapes in (False, True)]
+    file.write_text(" ".join(str(each.pid) for each in programs))
+    if then == "dies":
+        die("exit")
+    if then == "waits":
+        programs[0].wait()
 
 
 def unpicklable() -> Any:

@@ -192,6 +192,47 @@ def test_no_worker_outlives_a_killed_node(tmp_path: Path) -> None:
         block_until(lambda: not is_alive(int(file.read_text())))
 
 
+def assert_only_the_escaped_program_runs(file: Path) -> None:
+    member, escaped = map(int, file.read_text().split())
+    try:
+        block_until(lambda: not is_alive(member))
+        assert is_alive(escaped)
+    finally:
+        os.kill(escaped, signal.SIGKILL)
+
+
+@pytest.mark.unix("it has no process groups")
+@pytest.mark.parametrize("end", ["cancel", "stop", "stop when idle", "death"])
+async def test_the_programs_of_a_job_end_with_its_worker(tmp_path: Path, end: str) -> None:
+    file, runtime = tmp_path / "pids", Runtime(Atom("a@h"), 1)
+    with runtime.block():
+        then = {"stop when idle": "returns", "death": "dies"}.get(end, "waits")
+        pid, _ = spawn_monitor(offload, jobs.convert, file, then)
+        await until(lambda: file.exists() and file.read_text() != "")
+        if end == "cancel":
+            exit(pid, "shutdown")
+        if end != "stop":
+            await receive(timeout=60)
+        if end in ("cancel", "death"):
+            await asyncio.to_thread(assert_only_the_escaped_program_runs, file)
+    await runtime.stop()
+    if end.startswith("stop"):
+        assert_only_the_escaped_program_runs(file)
+
+
+@pytest.mark.unix("it has no process groups")
+def test_the_programs_of_a_job_end_with_a_killed_node(tmp_path: Path) -> None:
+    text = PROGRAM.replace("work_for_ever", "convert") + 'if __name__ == "__main__":\n    asyncio.run(main())'
+    (tmp_path / "program.py").write_text(text)
+    file = tmp_path / "pid"
+    with subprocess.Popen([sys.executable, "program.py", "convert"], cwd=tmp_path, env=ENVIRON) as program:
+        try:
+            block_until(lambda: file.exists() and file.read_text() != "")
+        finally:
+            program.kill()
+    assert_only_the_escaped_program_runs(file)
+
+
 SIGTERM = """
 import asyncio, os, signal, subprocess
 from barrel_p2p import Node, offload

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import sys
@@ -39,6 +40,18 @@ def ignore() -> None:
     _unblock()
     # A forked child does inherit the handler, and ``multiprocessing`` ends its children with SIGTERM.
     os.register_at_fork(before=_block, after_in_parent=_unblock, after_in_child=_restore)
+
+
+def lead_group() -> None:
+    """Begin a process group. It has its own session, because reading the terminal would stop a background group."""
+    with contextlib.suppress(PermissionError):  # The import of the main module has made this process a leader.
+        os.setsid()
+
+
+def kill_group(leader: int) -> None:
+    """Kill the processes of a group, if there are any."""
+    with contextlib.suppress(ProcessLookupError, PermissionError):
+        os.killpg(leader, signal.SIGKILL)
 
 
 def _block() -> None:

@@ -24,3 +24,11 @@ def exit_on_sigterm() -> None:
 def ignore() -> None:
     for each in ALL:
         signal.signal(each, signal.SIG_IGN)
+
+
+def lead_group() -> None:
+    """The process groups of Windows only receive Ctrl-Break, and can't be killed."""
+
+
+def kill_group(leader: int) -> None:
+    """See ``lead_group``."""
