@@ -117,7 +117,8 @@ class Store:
                     delete_files(path)
             raise
         store._presence = presence
-        presence.add(path)
+        for file in _files_of(path):
+            presence.add(file)
         return store
 
     @classmethod
@@ -402,7 +403,8 @@ class Store:
         Raises:
             StoreError: Writing failed. The file is closed anyway.
         """
-        self._presence.remove(self.path)
+        for file in _files_of(self.path):
+            self._presence.remove(file)
         self._checkpoints.drop(self.path)
         try:
             self._database.execute("PRAGMA synchronous = FULL")
@@ -438,9 +440,14 @@ def files_set_aside(path: Path) -> list[Path]:
 def delete_files(path: Path) -> bool:
     """Delete a store that is not open. Returns False if there was none."""
     existed = path.exists()
-    for suffix in ("", "-wal", "-shm"):
-        filesystem.remove(Path(f"{path}{suffix}"))
+    for file in _files_of(path):
+        filesystem.remove(file)
     return existed
+
+
+def _files_of(path: Path) -> list[Path]:
+    """A database, its log, and the index of that log. The latest writes are only in the log."""
+    return [Path(f"{path}{suffix}") for suffix in ("", "-wal", "-shm")]
 
 
 def _changes(rows: list[tuple[bytes, bytes, int]], delete: Collection[bytes], notes: Notes) -> list[Statement]:

@@ -45,6 +45,16 @@ async def test_no_write_is_confirmed_after_files_were_deleted(cluster, tmp_path,
         await cart.put(["tea", "milk"])
 
 
+@pytest.mark.parametrize("suffix", ["-wal", "-shm"])
+async def test_the_log_of_a_file_counts_too(cluster, tmp_path, suffix):
+    alice = await cluster.node("alice")
+    prices = alice.maps.open("prices", persist=True)
+    (tmp_path / "alice" / "maps" / f"prices.db{suffix}").unlink()
+    await until(lambda: not alice.ready)
+    with pytest.raises(StoreError, match=f"prices.db{suffix} was deleted"):
+        prices["tea"] = 3
+
+
 async def test_a_node_goes_on_when_its_directory_is_back_and_may_delete_files_itself(cluster, tmp_path):
     alice = await cluster.node("alice")
     prices = alice.maps.open("prices", persist=True)
