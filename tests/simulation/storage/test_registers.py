@@ -114,3 +114,29 @@ async def test_an_unfinished_write_does_not_return_after_a_failover(world, state
     await asyncio.sleep(20)
     assert [await host.run(store(host).registers.read, KIND, ANN) for host in hosts] == [state] * 3
     assert await second.run(store(second).registers.holds, claim)
+
+
+@pytest.mark.parametrize("one_way", [False, True])
+@story
+async def test_a_take_that_is_given_up_as_a_cut_heals_ends_no_claim(world, one_way):
+    cut, owner, other = await three_hosts(world)
+    claim, _ = await take(owner, ANN)
+    await owner.run(store(owner).registers.write, claim, b"tea")
+    world.partition([owner, other], [cut], one_way=one_way)
+
+    def is_alone():
+        return len(store(cut).machine.peers.living(roster_of(cut))) == 1
+
+    async def take_until_others_return():
+        taking = asyncio.create_task(store(cut).registers.take(KIND, ANN))
+        await asyncio.sleep(1)
+        world.heal()
+        while len(store(cut).machine.peers.names) == 1:
+            await store(cut).driver.next_change(1)
+        assert taking.cancel()
+
+    await world.until(is_alone)
+    await cut.run(take_until_others_return)
+    await asyncio.sleep(20)
+    await owner.run(store(owner).registers.write, claim, b"milk")
+    assert (await take(cut, ANN))[1] == b"milk"

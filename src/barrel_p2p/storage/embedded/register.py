@@ -8,6 +8,10 @@ A replica that is away may have an unfinished write of the last epoch, which wou
 also writes back while a replica is away. ``read`` completes an unfinished write before it returns that state, as in
 Attiya, Bar-Noy and Dolev's register.
 
+A host that is cut off takes itself for the owner of all keys, and its takes wait for a majority. When the cut heals, it
+gives most of them up, but their promises would just have left, and would end the claims of the real owners. So without
+a living majority, ``take`` first waits for a read, like Raft's pre-vote. The host learns of the owners meanwhile.
+
 A replica without a row refuses the epochs below the floor (see ``collection``), also if nobody has taken the key. The
 claim then gets a new epoch, provided that the key is still as the claim has left it (``tests/model/renewal.pml``). It
 asks for the epoch just above the floor, which a majority grants only if no take has got there first. It reads again and
@@ -114,6 +118,9 @@ class Registers(PagedStore):
         attempts = 0
         while True:
             roster = await self._roster(key[0], lambda: self._driver.awaited_hosts() or self._driver.awaited_voters())
+            if not are_majorities(self._machine.peers.living(roster), self._driver.rounds.groups(key[0])):
+                await self._until_answered(Get(key, LAST_VERSION), key[0])
+                roster = await self._roster(key[0])
             known = await self._local(key)
             epoch = max(epoch, known.promise) + 1
             round = await self._ask(Promise(key, epoch, known.version), key[0])
