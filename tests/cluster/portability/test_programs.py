@@ -37,8 +37,8 @@ async def main(node):
     if sys.argv[1] == "SIGBREAK":  # what the C library makes of Ctrl-Break, in each process
         await offload(signal.raise_signal, number)
         await asyncio.to_thread(signal.raise_signal, number)
-    else:
-        await offload(os.kill, 0, number)
+    else:  # On Unix, a terminal signals the group of the node, and a worker has another.
+        await offload(os.kill, 0 if sys.platform == "win32" else -os.getpgrp(), number)
     await receive()
 
 if __name__ == "__main__":
