@@ -70,7 +70,7 @@ __getattr__, __dir__, __all__ = exports(
         "barrel_p2p.membership.watches": "MemberChange",
         "barrel_p2p.process.watch": "Watch",
         "barrel_p2p.registry.state": "Service",
-        "barrel_p2p.replication.user_replica": "Replica",
+        "barrel_p2p.copies.user_replica": "Replica",
         "barrel_p2p.streams.stream": "Stream",
         "barrel_p2p.term.classes": "sendable",
         "barrel_p2p.term.types": "Atom BitString Export Fun ImproperList NativeRecord Pid Port Reference",

@@ -109,7 +109,7 @@ from barrel_p2p.maps.watches import MapChange as MapChange
 from barrel_p2p.membership.watches import MemberChange as MemberChange
 from barrel_p2p.process.watch import Watch as Watch
 from barrel_p2p.registry.state import Service as Service
-from barrel_p2p.replication.user_replica import Replica as Replica
+from barrel_p2p.copies.user_replica import Replica as Replica
 from barrel_p2p.streams.stream import Stream as Stream
 from barrel_p2p.term.classes import sendable as sendable
 from barrel_p2p.term.types import (

@@ -96,7 +96,7 @@ class StoreError(BarrelError, OSError):
 class FlushError(BarrelError):
     """No other member is known to have this node's writes to a map. They may still reach other nodes.
 
-    ``flush`` raises it, and the writes stay in the map. A client also raises it at the end of its block.
+    ``flush`` raises it, and the writes stay in the map. A client also raises it when it ends.
     """
 
     reason: Literal["no_holder", "refused", "timeout"]

@@ -41,19 +41,16 @@ async def test_a_name_reaches_distant_nodes_and_later_ones(world):
 
 @promise("registry", "call-asks", "early-cast")
 @story
-async def test_only_a_call_finds_a_name_that_is_still_under_way(world):
+async def test_a_call_and_a_cast_find_a_name_that_is_still_under_way(world):
     owner, caller = await world.cluster(2)
     await owner.run(Mail.start, name=MAIL)
 
     async def use():
         assert all_see([caller])
-        cast(MAIL, "too early")
+        cast(MAIL, "early")
         with pytest.raises(NoProc):
             send(MAIL, "too early")
-        assert await call(MAIL, "letters") == []
-        service = await caller.node.registry.whereis("mail")
-        cast(service.pid, "in time")
-        assert await call(MAIL, "letters") == ["in time"]
+        assert await call(MAIL, "letters") == ["early"]
 
     await caller.run(use)
 

@@ -30,7 +30,7 @@ LAYERS = [
     {"pubsub"},
     {"groups", "pools"},
     {"registry", "maps"},
-    {"global_names"},
+    {"global_names", "copies"},
     {"membership"},
     {"replication"},
     {"streams"},
@@ -163,7 +163,7 @@ def test_no_file_imports_in_a_circle() -> None:
         assert not graph, sorted(str(path.relative_to(PACKAGE)) for path in graph)
 
 
-SERVICES = "cluster entities global_names groups maps membership overlay pubsub registry replication streams"
+SERVICES = "cluster copies entities global_names groups maps membership overlay pubsub registry replication streams"
 SERVICES += " pools storage/embedded"
 #: What would give a service time, randomness or threads that the simulator doesn't control.
 OUTSIDE_THE_CONTEXT = re.compile(

@@ -37,6 +37,9 @@ BREAKS = (
     Break("`node.registry.register` for a pool's server"),
     Break("a change of `vars(obj)`"),
     Break("a watch of a map that closes"),
+    Break("a client that has only connected"),
+    Break("a cast to a service or a pool without an instance"),
+    Break("`flush` of a persistent map on a lone member"),
     # Values and maps
     Break(
         "an object that isn't frozen",
@@ -61,7 +64,7 @@ BREAKS = (
     Break("`barrel backup NODE -`"),
     Break("a backup whose path is a symbolic link"),
     Break("`entities init` in a cluster"),
-    # Catching up and locks
+    # Joining, catching up and stopping
     Break("a write to a key that a read has missed"),
     Break(
         "a client in `global_.trans`",
@@ -69,6 +72,9 @@ BREAKS = (
             "simulation/global_names/test_user_locks.py::test_a_client_sets_its_lock_again_when_its_only_member_returns",
         ),
     ),
+    Break("a client without contacts or connections"),
+    Break("a `Node` that never reaches its contacts"),
+    Break("`stop()` or `close()` of a client"),
 )
 
 #: The differences of the API that a row allows.

@@ -92,8 +92,8 @@ class EntitiesService(PeerListener, NodeService):
         self._unsent: dict[Atom, list[tuple[str, Any]]] = {}  # These messages wait for a channel.
         self._once = OnceLog(log)
         self._joins = Timers(context)  # They delay what this node tells the registry.
-        self._router = Router(context, self.owner, self.send, self._why_not)
         self.unhosted = UnhostedKinds(context, self._known, self._has_host)
+        self._router = Router(context, self.owner, self.send, self._why_not, registry.status.use)
         registry.watch_internal(self._services_changed)
         self.table = HostTable(
             context,

@@ -123,10 +123,10 @@ class Contacts:
         return self._report() if self._joining.ready else self._report_when_settled()
 
     async def _report_when_settled(self) -> Any:
-        await self._joining.settled()
+        await self._joining.status.settled()
         return self._report()
 
     def _report(self) -> Any:
-        if not self._joining.attachment.is_attached:
+        if not self._joining.status.is_attached:
             return False
         return self._joining.living_contacts(), self._table.python_members()

@@ -16,8 +16,8 @@ from barrel_p2p.global_names.client_locks import ClientLocks
 from barrel_p2p.global_names.contacts import Contacts
 from barrel_p2p.global_names.core import AROUND_NAME, MAX_BYTES, is_storable
 from barrel_p2p.global_names.wire import GLOBAL, SERVER, LockId
-from barrel_p2p.membership.joining.attachment import keeps_locks
 from barrel_p2p.membership.joining.service import JoiningService
+from barrel_p2p.membership.joining.status import JoinState, keeps_locks
 from barrel_p2p.membership.peer import PathState, Peer, PeerChanged, State
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.current import caller_in
@@ -64,7 +64,7 @@ class UserLocks:
     async def acquire(self, lock: LockId, nodes: list[Atom] | None, retries: int | None) -> bool:
         self._own_locks()
         if nodes is None:
-            await self._joining.settled()
+            await self._joining.status.settled()
         pause = 0.0
         failures = 0
         while not await self._try(lock, nodes, is_patient=retries is None):
@@ -132,18 +132,19 @@ class UserLocks:
         Args:
             is_patient: Wait while the node has no cluster. Otherwise that fails the attempt.
         """
-        isolation, attachment = self._joining.isolation, self._joining.attachment
+        status, attachment = self._joining.status, self._joining.attachment
         while True:
-            await isolation.ended()
+            if status.state is JoinState.ISOLATED:
+                await status.settled()
             if not is_patient and attachment.is_seeking:
                 return False
             await attachment.wait_to_ask()
-            losses = isolation.count
+            losses = status.isolations
             if not await self._contacts.have_joined():
                 return False
             if not await self._ask_all(lock, self._all_nodes, asked):
                 return False
-            if isolation.count == losses and attachment.can_ask and self._contacts.are_checked:
+            if status.isolations == losses and attachment.can_ask and self._contacts.are_checked:
                 return True
 
     async def _ask_all(self, lock: LockId, required: Callable[[], set[Atom]], asked: set[Atom]) -> bool:

@@ -115,14 +115,17 @@ class Maps:
 
         Raises:
             ConfigError: As for ``open``.
-            NotConnected: The node has stopped.
+            NotConnected: The node has stopped, or is a client without contacts or connections.
             MapClosed: The map was closed meanwhile.
         """
         _refuse_positional(misplaced)
         atom = _map_name(name)
         if self._service.is_stopped:
             await asyncio.sleep(0)  # A loop that retries must not hold the event loop.
-        for _ in self._service.steps_to_open(atom, MapOptions(**options)):
+        checked = MapOptions(**options)
+        if not self._service.is_stopped:
+            await self._service.status.require_and_wait(f"it can't get the map {atom}")
+        for _ in self._service.steps_to_open(atom, checked):
             await asyncio.sleep(0)
         await self._service.await_catch_up(atom)
         if atom not in self._service.opened:

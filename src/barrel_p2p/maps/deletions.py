@@ -11,10 +11,10 @@ from typing import Final
 
 import msgspec
 
+from barrel_p2p.copies.holders import Holders
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, StoreError
-from barrel_p2p.maps.holders import Holders
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.term.types import Atom

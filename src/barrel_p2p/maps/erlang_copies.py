@@ -13,9 +13,9 @@ from typing import Final
 
 from msgspec import Struct
 
+from barrel_p2p.copies.holders import Holders
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import BarrelError
-from barrel_p2p.maps.holders import Holders
 from barrel_p2p.maps.map import PREFIX
 from barrel_p2p.membership.erlang.tasks import ErlangTasks
 from barrel_p2p.membership.service import Membership

@@ -2,30 +2,38 @@
 
 A write only marks its bucket. So a write costs next to nothing, the marks are bounded, and a flush reads only the
 buckets that were written. One *pass* at a time confirms all marked buckets, for all flushes that wait.
+
+The writes of a client end with it. So it makes passes in the background, and its end waits only for what is left.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from contextvars import Context
 from itertools import chain
 from typing import Final
 
+from barrel_p2p.copies.syncing import RETRY, Syncing
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import FlushError, StoreError
+from barrel_p2p.maps.disk import MapFile
 from barrel_p2p.maps.file_checks import Answer, FileChecks
-from barrel_p2p.maps.syncing import RETRY, Syncing
 from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.entry import BUCKETS, Entry
 from barrel_p2p.replication.expiry import expired_below
 from barrel_p2p.replication.hlc import MAX_AHEAD_MS
 from barrel_p2p.replication.map_state import MapState
 from barrel_p2p.replication.receipts import EqualBuckets, MissingEntries, bucket_of
+from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.shown import shown
 from barrel_p2p.support.slices import in_slices
+from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.types import Atom
 
 BUCKETS_PER_TURN: Final = 16  # of a million entries, they take some 3 ms
+BACKGROUND: Final = Backoff(1.0, 60.0)  # before each pass of a client. The pause grows while members refuse.
 
 Pending = dict[int, list[Entry]]  # by bucket
 
@@ -49,6 +57,8 @@ class Flushing:
         replica: ReplicaDriver,
         syncing: Syncing,
         files: FileChecks,
+        own_file: MapFile | None,
+        is_only_member: Callable[[], bool],
     ) -> None:
         self._context = context
         self._name = name
@@ -56,6 +66,12 @@ class Flushing:
         self._replica = replica
         self._syncing = syncing
         self._files = files
+        self._own_file = own_file
+        self._is_only_member = is_only_member
+        self._background: asyncio.Task[None] | None = None
+        self._reported_below = 0  # The program has had an error for the writes with lower stamps.
+        self._latest_write = 0  # of a client, as a stamp
+        self._is_in_pass = False
         self.written: set[int] = set()
         self.member: Atom | None = None
         self._since = state.clock.last
@@ -68,9 +84,53 @@ class Flushing:
         """Count a write of an earlier opening as unconfirmed."""
         self._since = min(self._since, entry.stamp)
         self.written.add(bucket_of(entry))
+        if self._context.is_client:
+            self.confirm_soon()
 
     async def flush(self, timeout: float | None) -> None:
         """Return when the earlier writes are confirmed, or the map is closed."""
+        last_stamp = self._state.clock.last
+        try:
+            await self._flush(timeout)
+        except FlushError:
+            self._reported_below = last_stamp + 1
+            raise
+
+    # --- the writes of a client ---------------------------------------------------------------------------------------
+
+    def confirm_soon(self) -> None:
+        self._latest_write = self._state.clock.last
+        if self._background is None:
+            self._background = start_task(self._confirm_in_background(), self._context.runtime.loop, context=Context())
+
+    async def _confirm_in_background(self) -> None:
+        pause = 0.0
+        while self.written or self._is_in_pass:
+            pause = BACKGROUND.after(pause)
+            await self._context.sleep(pause)
+            with suppress(FlushError):
+                await self._flush(None)
+                pause = 0.0
+        self._background = None
+
+    @property
+    def are_missing(self) -> bool:
+        """Whether a write is unconfirmed, and no ``flush`` has said so."""
+        return bool(self.written or self._is_in_pass) and self._latest_write >= self._reported_below
+
+    async def await_last(self, timeout: float) -> None:
+        self.stop()
+        self._since = max(self._since, self._reported_below)
+        await self.flush(timeout)
+
+    def stop(self) -> None:
+        if self._background is not None:
+            self._background.cancel()
+            self._background = None
+
+    # --- passes -------------------------------------------------------------------------------------------------------
+
+    async def _flush(self, timeout: float | None) -> None:
         earlier_passes = self._passes
         try:
             async with self._context.timeout(timeout), self._lock:
@@ -86,6 +146,7 @@ class Flushing:
         pending: Pending = {bucket: [] for bucket in self.written}
         removals: Pending = {}
         self.written.clear()
+        self._is_in_pass = True
         try:
             async for buckets in in_slices(sorted(pending), BUCKETS_PER_TURN):
                 for bucket in buckets:
@@ -94,10 +155,13 @@ class Flushing:
                     removals[bucket] = [entry for entry in pending[bucket] if not entry.live]
             await self._confirm(pending, removals)
         finally:
+            self._is_in_pass = False
             self.written.update(pending)
         if not pending:
             self._since = begun_at
             self._confirmed_pass = self._passes
+            if not self.written and self.member != self._context.name:
+                self._replica.begin_hand_over()  # The end of this copy owes nothing.
 
     async def _confirm(self, pending: Pending, removals: Pending) -> None:
         """Remove the buckets that a member confirms. Some stay if the program has replaced a refused write."""
@@ -105,6 +169,8 @@ class Flushing:
         while not self._replica.is_closed:
             self._obstacle = "this node has not joined its cluster"
             await self._syncing.learn_holders(self._name, self._replica)
+            if self._own_file is not None and self._is_only_member():
+                return await self._confirm_by_own_file(self._own_file, pending)
             silent = []
             refusing = None
             disk_failure = None
@@ -134,6 +200,16 @@ class Flushing:
                 raise FlushError(f"no other living member has the map {self._name} open", "no_holder")
             delay = RETRY.after(delay)
             await self._syncing.wait_for_change(self._name, self._replica, delay)
+
+    async def _confirm_by_own_file(self, file: MapFile, pending: Pending) -> None:
+        self._obstacle = "the disk of this node is slow"
+        try:
+            file.complete()
+            await file.sync()
+        except StoreError as error:
+            raise FlushError(f"the writes to the map {self._name} aren't on the disk: {error}", "refused") from None
+        self.member = self._context.name
+        pending.clear()
 
     async def _ask(self, member: Atom, pending: Pending, removals: Pending) -> Answer:
         """Give a member what it lacks, and remove from ``pending`` what it then has."""

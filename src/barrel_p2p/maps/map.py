@@ -29,6 +29,7 @@ from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Final, Never, NoReturn, TypeVar, overload
 
+from barrel_p2p.copies.syncing import Syncing
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import MapClosed, NotConnected, NotSynced
 from barrel_p2p.maps.disk import MapFile
@@ -37,7 +38,6 @@ from barrel_p2p.maps.file_checks import FileChecks
 from barrel_p2p.maps.flushing import Flushing
 from barrel_p2p.maps.former import FormerEntries
 from barrel_p2p.maps.objects import STRUCT_BYTES, keep_unknown_fields, require_frozen
-from barrel_p2p.maps.syncing import Syncing
 from barrel_p2p.maps.watches import Key, MapChange, MapWatches, Value
 from barrel_p2p.process.current import current_process, runtime_of
 from barrel_p2p.process.subscribers import Subscribers
@@ -131,6 +131,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         anti_entropy_ms: int,
         syncing: Syncing,
         file_checks: FileChecks,
+        is_only_member: Callable[[], bool],
     ) -> None:
         self.name = name
         """The name under which the map was opened."""
@@ -151,6 +152,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         self._inherited: list[Entry] = []
         self._has_caught_up = False
         self._missed: set[Hashable] = set()  # the keys that reads have missed, until the map has caught up
+        self._is_client = context.is_client
         self._trusts_file = file is not None and not file.is_behind  # So a device can start offline.
         self._context = context
         self._unsent: dict[Hashable, Entry] = {}  # written, and not broadcast yet
@@ -165,7 +167,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             anti_entropy_s=anti_entropy_ms / 1000,
             has_holders=True,
         )
-        self._flushing = Flushing(context, name, state, self._replica, syncing, file_checks)
+        self._flushing = Flushing(context, name, state, self._replica, syncing, file_checks, file, is_only_member)
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
@@ -467,6 +469,8 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         change = self._state.map.store(entry)
         self._replica.machine.note_write(entry.stamp)
         self._flushing.written.add(entry.digest >> BUCKET_SHIFT)
+        if self._is_client:
+            self._flushing.confirm_soon()
         self._changed((change,))
         self._announce_soon(entry)
 
@@ -588,8 +592,10 @@ class ReplicatedMap(MutableMapping[Key, Value]):
 
         Raises:
             MapClosed: The map is closed, or is closed meanwhile.
-            NotConnected: All contacts refuse this node, or a node does whose entries nobody else has.
+            NotConnected: All contacts refuse this node, or a node does whose entries nobody else has. Or this node is
+                a client without contacts or connections.
         """
+        await self._while_open(self._syncing.status.require_and_wait, f"it can't get the map {self.name}")
         await self._catch_up(self._syncing.catch_up)
 
     async def _catch_up(self, how: Callable[[Atom, ReplicaDriver], Awaitable[None]]) -> None:
@@ -608,7 +614,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             await orders.flush()
 
         A later write of the same key counts in its place. A client doesn't count as a member. A member with
-        ``persist=True`` confirms only what its file holds.
+        ``persist=True`` confirms only what its file holds. The only node of a cluster confirms by its own file.
 
         Args:
             timeout: Seconds to wait. ``None`` waits for ever.
@@ -663,6 +669,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             self._file.close()
 
     def _end_replica(self) -> None:
+        self._flushing.stop()
         self._replication.close(Atom(PREFIX + self.name))
         if self._clearing is not None:
             self._clearing.cancel()

@@ -13,8 +13,8 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 
+from barrel_p2p.copies.holders import Holders
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.maps.holders import Holders
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
 from barrel_p2p.membership.peer import OnRun, State
 from barrel_p2p.membership.service import Membership

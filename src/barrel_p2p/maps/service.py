@@ -16,20 +16,19 @@ from urllib.parse import quote, unquote
 from msgspec import Struct
 from msgspec.structs import replace
 
+from barrel_p2p.copies.holders import Name
+from barrel_p2p.copies.service import Copies
+from barrel_p2p.copies.sharing import Copy, Storage
+from barrel_p2p.copies.syncing import CATCH_UP_S
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.maps.deletions import Deletions
-from barrel_p2p.maps.delivery import DRAIN_S, Delivery
 from barrel_p2p.maps.disk import MAP_FORMAT, MapFile
 from barrel_p2p.maps.erlang_copies import ErlangCopies
 from barrel_p2p.maps.file_checks import FileChecks
-from barrel_p2p.maps.hand_over import HandOver
-from barrel_p2p.maps.holders import Name, number_of_type
 from barrel_p2p.maps.map import ReplicatedMap
 from barrel_p2p.maps.pruning import Pruning
-from barrel_p2p.maps.sharing import Shared, Sharing
-from barrel_p2p.maps.syncing import Syncing
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.hyparview.events import Left, Notification
@@ -45,14 +44,12 @@ from barrel_p2p.replication.service import Replication, check_anti_entropy
 from barrel_p2p.replication.wire import Rules
 from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
-from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.maps")
 
 ANTI_ENTROPY_MS: Final = 30_000  # as in the Erlang library
 MAX_VALUE_BYTES: Final = 1 << 20  # each value travels through every node in one piece
-CATCH_UP_S: Final = 60.0  # A map keeps a node that has joined from being ready for at most this time.
 AOPEN_S: Final = 10.0  # as long as a client waits for its contacts
 LAST_WRITES_S: Final = 4.0  # for what processes write as they end; a part of ``CLOSING_S`` in ``node/stop/steps.py``
 
@@ -112,6 +109,7 @@ class MapsService(NodeService):
         replication: Replication,
         membership: Membership,
         joining: JoiningService,
+        copies: Copies,
         is_node_ready: Callable[[], bool],
     ) -> None:
         self._membership = membership
@@ -128,21 +126,22 @@ class MapsService(NodeService):
         self._installers = Installers()  # of the validators
         self._overflowed: set[Atom] = set()  # the maps that have warned of it
         self._refusals = RepeatLog(log, logging.WARNING, context.runtime.loop)
-        self._sharing = Sharing(context, membership, self._holder_changed)
+        self._copies = copies
+        self._holders = copies.holders
+        self._joining = joining
+        self.status: Final = copies.status
         self._calendar_clock = Clock()  # of the maps whose keys expire
         self._started_ms = context.wall_ms()
         self._has_closed_a_map = False
-        self.syncing = Syncing(context, overlay, replication, membership, joining, self._sharing.holders)
-        hand_over = HandOver(context, overlay, replication, membership, self._sharing.holders, self.syncing)
-        self.delivery = Delivery(context, hand_over)
+        self.syncing = copies.syncing
         self._file_checks = FileChecks(context, self._complete_file)
-        self.deletions = Deletions(context, membership, self._sharing.holders)
+        self.deletions = Deletions(context, membership, self._holders)
         self.is_stopped = False
-        self._erlang_copies = ErlangCopies(context, membership, self._sharing.holders, self._replicas)
-        membership.watch(lambda _: self.syncing.news.set())
+        self._erlang_copies = ErlangCopies(context, membership, self._holders, self._replicas)
+        copies.sharing.watchers.append(self._holder_changed)
         overlay.listen(self._view_changed)
         overlay.on_first_join.append(self._catch_up_again)
-        joining.on_ready.append(self.syncing.news.set)
+        self.status.watch(self._status_changed)
 
     # --- opening and closing ------------------------------------------------------------------------------------------
 
@@ -178,13 +177,13 @@ class MapsService(NodeService):
                 self._awaited[name] = None
             pruning = None
             if options.prune_on_peer_down:
-                pruning = Pruning(self._context, self._membership, self._sharing.holders, name, self._run_begins())
+                pruning = Pruning(self._context, self._membership, self._holders, name, self._run_begins())
             state = self._new_state(name, options, pruning)
             file = None
             if options.persist:
                 file = MapFile(self._context, _file_name(name), MAP_FORMAT, state)
                 yield from file.load()
-            undelivered = self.delivery.take_back(name)
+            undelivered = list(self._copies.delivery.take_back(name))
             opened = ReplicatedMap(
                 self._context,
                 name,
@@ -194,24 +193,30 @@ class MapsService(NodeService):
                 options.anti_entropy_ms,
                 self.syncing,
                 self._file_checks,
+                lambda: self._joining.is_only_member,
             )
             self.opened[name] = opened, options
             if pruning is not None:
                 self._prunings[name] = pruning
                 pruning.start(opened._replica, state.map)
-            is_volatile = file is None or self._context.is_client  # The files of a client end with it.
             if options.ttl_ms is not None:
                 opened._set_ttl(options.ttl_ms)
-            shared = Shared(opened._replica, f"map {name}", is_volatile, opened._flushing, options.ttl_ms)
-            self._sharing.add(name, shared)
+            self._copies.open(name, self._as_copy(opened, options))
             self._follow_ttl(name)
             self._start_catch_up(opened)
             if undelivered:
                 opened._inherit(undelivered)
         finally:
             del self._opening[name]
-            if name not in self.opened or (self.syncing.has_joined and not self.syncing.sources.of(name)):
+            if name not in self.opened or not (self.status.is_looking or self.syncing.sources.of(name)):
                 self._stop_awaiting(name)
+
+    def _as_copy(self, opened: ReplicatedMap, options: MapOptions) -> Copy:
+        is_client = self._context.is_client
+        storage = Storage.FILE if options.persist and not is_client else Storage.MEMORY  # A client's files end with it.
+        receipts = opened._flushing if is_client else None
+        end, writes_since = opened._end_replica, opened._writes_since
+        return Copy(opened._replica, "map", opened.name, storage, end, writes_since, receipts, options.ttl_ms)
 
     def _run_begins(self) -> int:
         """An entry of this node that a new copy lacks is from an earlier run if it has a smaller stamp.
@@ -265,7 +270,6 @@ class MapsService(NodeService):
             return
         closed, _ = self.opened.pop(name)
         self._has_closed_a_map = True
-        shared = self._sharing.shared[name]
         self._catching_up.pop(name).cancel()
         self._stop_insisting(name)
         del self._awaited_until[name]
@@ -274,17 +278,7 @@ class MapsService(NodeService):
         if name in self._prunings:
             self._prunings.pop(name).stop()
         closed._close(by_stop=self.is_stopped)
-        if delivers and self._owes_entries(name, shared.replica):
-            self.delivery.linger(closed, shared, has_joined=self.syncing.has_joined)
-        else:
-            closed._end_replica()
-        self._sharing.remove(name)
-        self.syncing.news.set()
-
-    def _owes_entries(self, name: Atom, replica: ReplicaDriver) -> bool:
-        if self.syncing.is_alone(name) and not self._context.is_client:  # It is all of its cluster.
-            return False
-        return replica.machine.unconfirmed is not None or bool(replica.machine.receivers)
+        self._copies.close(name, delivers=delivers)
 
     def delete(self, name: Atom) -> bool:
         self.close(name)
@@ -310,10 +304,15 @@ class MapsService(NodeService):
         self._catching_up[opened.name] = task
         self._awaited_until[opened.name] = self._context.now() + AOPEN_S
 
+    def _status_changed(self) -> None:
+        if self.status.is_joining_by_use:
+            self._catch_up_again()
+
     def _catch_up_again(self) -> None:
         """The program has joined a cluster. A copy that has caught up alone knows nothing of that cluster."""
         for name, (opened, _) in self.opened.items():
-            if self._catching_up[name].done() and opened._replica not in self.syncing.caught_up_with_peers:
+            is_done = name in self._catching_up and self._catching_up[name].done()  # It may be opening right now.
+            if is_done and opened._replica not in self.syncing.caught_up_with_peers:
                 opened._has_caught_up = False
                 self._start_catch_up(opened)
 
@@ -328,10 +327,10 @@ class MapsService(NodeService):
     async def _catch_up(self, opened: ReplicatedMap) -> None:
         """Each new copy does this, so that later ones can rely on it, and needn't ask every holder."""
         name = opened.name
-        await wait_until(lambda: self.syncing.has_joined, self.syncing.news)
+        await self.status.wait(lambda: not self.status.is_looking)
         try:
             async with self._context.timeout(CATCH_UP_S):
-                await opened.synced()
+                await opened._catch_up(self.syncing.catch_up)
             level = logging.INFO if name in self._awaited else logging.DEBUG
             log.log(level, "the map %s has caught up; entries: %d", name, len(opened))
         except (TimeoutError, NotConnected) as error:
@@ -356,7 +355,7 @@ class MapsService(NodeService):
         return not self._awaited
 
     def unready_reasons(self) -> list[str]:
-        return [f"the map {name} is catching up" for name in self._awaited if self.syncing.has_joined]
+        return [f"the map {name} is catching up" for name in self._awaited if not self.status.is_looking]
 
     # --- other nodes --------------------------------------------------------------------------------------------------
 
@@ -372,7 +371,7 @@ class MapsService(NodeService):
     def _follow_ttl(self, name: Atom) -> None:
         """A client without the option takes the longest of the members. It keeps that while it sees no member."""
         opened, options = self.opened[name]
-        holders, state = self._sharing.holders, opened._state
+        holders, state = self._holders, opened._state
         if options.ttl_ms is not None or not isinstance(state, ExpiringState) or not holders.ttls(name):
             return
         longest = holders.longest_ttl(name)
@@ -387,38 +386,24 @@ class MapsService(NodeService):
         return opened is not None
 
     def _view_changed(self, what: Notification) -> None:
-        self.syncing.news.set()
         if isinstance(what, Left):
             self._awaited.clear()
             self._context.runtime.may_be_ready.set()
             for task in (*self._catching_up.values(), *self._insisting.values()):
                 task.cancel()
 
-    def share_type(self, name: Atom, replica: ReplicaDriver) -> None:
-        """Treat the copies of a program's own CRDT like those of a map. The program may save its state itself."""
-        self._sharing.add(number_of_type(name), Shared(replica, f"replica {name}", is_volatile=False))
-
-    def unshare_type(self, name: Atom) -> None:
-        self._sharing.remove(number_of_type(name))
-
     # --- stopping -----------------------------------------------------------------------------------------------------
-
-    async def drain(self, seconds: float = DRAIN_S) -> None:
-        """Deliver the writes of this node, and finish the copies that it is sending."""
-        await self.delivery.drain(self._sharing.shared, seconds)
 
     async def stop(self) -> None:
         try:
             await cancel_and_wait(*self._catching_up.values(), *self._insisting.values())
             await self._erlang_copies.stop()
-            await self.drain(LAST_WRITES_S)
+            await self._copies.drain(LAST_WRITES_S)
         finally:
             self.is_stopped = True
             for name in [*self.opened, *self._opening]:
                 self.close(name, delivers=False)
-            self._sharing.stop()
             self._refusals.close()
-            await self.delivery.stop()
 
 
 def stored_name(name: str) -> str:

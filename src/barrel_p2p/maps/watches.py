@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic
 
+from barrel_p2p.copies.syncing import Syncing
 from barrel_p2p.distribution.context import ServiceContext
-from barrel_p2p.maps.syncing import Syncing
 from barrel_p2p.process.watch import Feed, Nothing, Watch, Watches
 from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.entry import Entry

@@ -12,23 +12,22 @@ import contextlib
 import ipaddress
 import os
 import shutil
+import sys
 import tempfile
 import time
 from pathlib import Path
-from types import TracebackType
 from typing import Final, Unpack
 
 from barrel_p2p.auth.fingerprint import fingerprint_hex
 from barrel_p2p.auth.keys import Identity, KeyStore
+from barrel_p2p.copies.first_copy import FirstCopy
 from barrel_p2p.disk.directory import DataDir
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.groups.service import GROUPS
-from barrel_p2p.maps.service import MapsService
 from barrel_p2p.net.host_watch import source_address
 from barrel_p2p.node.config import without_those_of_the_node
 from barrel_p2p.node.config.node_options import NodeOptions
 from barrel_p2p.node.config.settings import checked_options
-from barrel_p2p.node.first_copy import FirstCopy
 from barrel_p2p.node.node import PING_S, Node
 from barrel_p2p.options import Options
 from barrel_p2p.overlay.service import Overlay
@@ -73,7 +72,7 @@ def client(**options: Unpack[NodeOptions]) -> Node:
     Raises:
         ConfigError: An option is invalid, or there is no room for temporary files.
         NotConnected: It could not join through any of the ``contact_nodes`` within ten seconds.
-        FlushError: At the end of the block, if no member has taken its writes to a map.
+        FlushError: At the end of the block or from ``stop``, if no member has taken its writes.
     """
     return Client(**options)
 
@@ -98,14 +97,15 @@ class Visitor(Node):
             await self.stop()
             raise
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        """The writes of a client end with it. A program that has lost them must not look like a success."""
-        await super().__aexit__(kind, error, trace)
-        loss = self._services[MapsService].delivery.loss
-        if error is None and loss is not None and self._process == os.getpid():
-            raise loss
+    async def stop(self) -> None:
+        """Stop as a ``Node`` does.
+
+        Raises:
+            FlushError: No member has confirmed some writes, which end with this client. It has stopped all the same.
+        """
+        await super().stop()
+        if sys.exception() is None:  # An error that is under way says more.
+            self._raise_loss()
 
     async def _join(self) -> None:
         """Join the cluster, so that the first call finds its services already."""

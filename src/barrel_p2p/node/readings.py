@@ -17,6 +17,7 @@ from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.metrics import instruments as i
 from barrel_p2p.metrics.telemetry import MAX_SERIES, OTHER, PAUSE, Values
+from barrel_p2p.overlay.api import Gossip
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.registry.search import PROCESS as SEARCH
 from barrel_p2p.replication.service import Replication
@@ -41,7 +42,12 @@ class Readings(PeerListener, NodeService):
     """Made when all parts of the node are there."""
 
     def __init__(
-        self, kernel: Kernel, overlay: Overlay, replication: Replication, refusals: Callable[[], Mapping[str, int]]
+        self,
+        kernel: Kernel,
+        overlay: Overlay,
+        gossip: Gossip,
+        replication: Replication,
+        refusals: Callable[[], Mapping[str, int]],
     ) -> None:
         self._connections = connections = kernel.connections
         # The counts of closed channels, by label. A peer's entry ends when ``MAX_PEERS`` others were lost after it.
@@ -50,7 +56,6 @@ class Readings(PeerListener, NodeService):
         self._forgotten: _Counts = {}  # of the peers whose series have ended, for counters without attributes
         connections.listen(self)
         carrier, processes = kernel.carrier, kernel.runtime.processes
-        gossip = overlay.gossip
 
         def dropped() -> Iterable[_Number]:
             for protocol, part in (("hyparview", overlay), ("plumtree", gossip)):

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.flags import Flags
 from barrel_p2p.metrics.telemetry import Metric
+from barrel_p2p.overlay.api import Gossip
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.term.types import Atom
 
@@ -103,9 +104,8 @@ class OverlayStatistics:
     """Refused entries of replicated states, and refused requests to services, as ``"instance: reason"``."""
 
     @classmethod
-    def of(cls, overlay: Overlay, refused: dict[str, int]) -> OverlayStatistics:
+    def of(cls, overlay: Overlay, gossip: Gossip, refused: dict[str, int]) -> OverlayStatistics:
         """For the library. Programs call ``Node.statistics``."""
-        gossip = overlay.gossip
         return cls(
             active=len(overlay.active),
             passive=len(overlay.passive),

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from typing import Any
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from typing import Any, Protocol
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.distribution.limits import own_limits
 from barrel_p2p.overlay.broadcast import BroadcastDriver
 from barrel_p2p.overlay.plumtree.wire import AROUND_PAYLOAD
+from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.bounded import WhenFull
 from barrel_p2p.process.current import caller_in, current_process
 from barrel_p2p.process.listener import listening
@@ -16,6 +18,22 @@ from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.support.blocks import asynccontextmanager
 from barrel_p2p.term.types import Atom
+
+
+class EarlyBroadcasts(Protocol):
+    """What ``membership/joining/early_messages.py`` does for the broadcasts of a node that hasn't joined."""
+
+    @property
+    def gate(self) -> Gate: ...
+
+    @property
+    def keeps_broadcasts(self) -> bool: ...
+
+    def keep_broadcast(self, send: Callable[[], object], size: int) -> None: ...
+
+    def use_cluster(self) -> None: ...
+
+    def require_cluster(self) -> None: ...
 
 
 @loop_only("_context.runtime", but="listen")
@@ -31,7 +49,8 @@ class Gossip:
     Don't use broadcasts for state that nodes share: a node that was away doesn't get them later. Use a replicated map.
     """
 
-    def __init__(self, driver: BroadcastDriver, context: ServiceContext) -> None:
+    def __init__(self, driver: BroadcastDriver, context: ServiceContext, early: EarlyBroadcasts) -> None:
+        self._early = early
         self._driver = driver
         self._context = context
         self._encode = context.options.codec(exact_empty_str=True, around=AROUND_PAYLOAD).encode
@@ -49,15 +68,26 @@ class Gossip:
 
         Raises:
             EncodeError: The payload can't be encoded, or is too large (``MessageTooLarge``). Nothing was sent.
-            NotConnected: The node has stopped.
+            NotConnected: The node has stopped. Or it is a client in no cluster, and has no subscriber of ``tag``.
         """
         # a copy, since it may be sent again after the caller has changed the value
         packed = self._encode(payload)
         self._limit.check(len(packed))
         self._context.check_size(len(packed))
-        self._driver.publish_soon(Atom(tag), packed)
+        driver, early, name = self._driver, self._early, Atom(tag)
+        driver.check_running()
+        if driver.has_receiver(name):
+            early.use_cluster()
+        else:
+            early.require_cluster()
+        is_kept = early.keeps_broadcasts
+        if is_kept:
+            early.keep_broadcast(partial(driver.submit, name, packed), len(packed))
+        else:
+            driver.submit(name, packed)
+        driver.deliver_here(name, packed)
         if (process := caller_in(self._context.runtime)) is not None:
-            for gate in self._driver.gates():
+            for gate in [early.gate] if is_kept and early.gate.closed else driver.gates():
                 process.suspend(gate)
 
     @asynccontextmanager
@@ -81,6 +111,7 @@ class Gossip:
             Exit: The queue was full, and ``when_full`` is ``exit``. The block is cancelled first. In an async
                 generator, the next read raises it instead.
         """
+        self._early.use_cluster()
         by_tag = self._driver.subscribers
         with listening(self._context.runtime, tag, max_mailbox, when_full, _payload_of) as listener:
             subscribers = by_tag.setdefault(Atom(tag), Subscribers())
@@ -94,6 +125,7 @@ class Gossip:
 
     def subscribe(self, tag: str) -> None:
         """Send ``(plumtree_broadcast, (tag, payload))`` to the current process for each broadcast."""
+        self._early.use_cluster()
         self._driver.subscribers.setdefault(Atom(tag), Subscribers()).add(current_process())
 
     def unsubscribe(self, tag: str) -> None:

@@ -22,7 +22,6 @@ from barrel_p2p.metrics.instruments import (
     IHAVE_SENT,
     PRUNE_SENT,
 )
-from barrel_p2p.overlay.backlog import Backlog
 from barrel_p2p.overlay.hyparview.events import Notification, PeerUp, TrafficSeen
 from barrel_p2p.overlay.pacer import Pacer
 from barrel_p2p.overlay.plumtree import events
@@ -82,10 +81,7 @@ class BroadcastDriver(PeerDriver):
         known_since: Returns the earliest time at which a neighbour is known to have run. Membership sets it.
     """
 
-    def __init__(
-        self, context: ServiceContext, membership: PeerDriver, is_silent: Callable[[str], bool], backlog: Backlog
-    ) -> None:
-        self._backlog = backlog
+    def __init__(self, context: ServiceContext, membership: PeerDriver, is_silent: Callable[[str], bool]) -> None:
         self._tags: dict[str, _Tag] = {}
         self.machine = Plumtree(
             context.name, PlumtreeConfig(), is_leaf=context.is_client, is_idempotent=self._is_idempotent
@@ -119,18 +115,19 @@ class BroadcastDriver(PeerDriver):
         self.spread(tag, payload)
         self._deliver(tag, payload, None)
 
-    def publish_soon(self, tag: Atom, packed: bytes) -> None:
-        """Broadcast an encoded term. It may wait for further broadcasts, but this node's subscribers get it at once."""
+    def check_running(self) -> None:
         if self._stopped:
             raise NotConnected(f"{self._context.name} has stopped, so nobody would get its broadcast")
-        if self._backlog.keeps_broadcasts:
-            self._backlog.keep_broadcast(partial(self._submit, tag, packed), len(packed))
-        else:
-            self._submit(tag, packed)
+
+    def has_receiver(self, tag: Atom) -> bool:
+        return tag in self._tags or (tag in self.subscribers and self.subscribers[tag].any())
+
+    def deliver_here(self, tag: Atom, packed: bytes) -> None:
         if tag in self.subscribers or tag in self._tags:
             self._deliver(tag, self._context.codec.decode(packed), None)  # a copy, because they may change it
 
-    def _submit(self, tag: Atom, packed: bytes) -> None:
+    def submit(self, tag: Atom, packed: bytes) -> None:
+        """Broadcast an encoded term to the other nodes. It may wait for further broadcasts."""
         for channel in self._neighbours():
             channel.needs_flush = True
         payload = self._context.codec.decode(packed)
@@ -168,8 +165,6 @@ class BroadcastDriver(PeerDriver):
 
     def gates(self) -> list[Gate]:
         """A gate for each busy channel that broadcasts go over. It also opens when the channel falls silent."""
-        if self._backlog.gate.closed and self._backlog.keeps_broadcasts:
-            return [self._backlog.gate]
         gates = []
         for peer in self.machine.eager:
             channel = self._context.channel(Atom(peer))

@@ -18,8 +18,6 @@ from barrel_p2p.errors import BarrelError, NotConnected
 from barrel_p2p.metrics.instruments import JOINED, LEFT, PEER_DOWN, PEER_UP, PENDING_TIMEOUT, SHUFFLE
 from barrel_p2p.net.discovery.contacts import Contacts
 from barrel_p2p.options import Address
-from barrel_p2p.overlay.api import Gossip
-from barrel_p2p.overlay.backlog import Backlog
 from barrel_p2p.overlay.broadcast import BroadcastDriver, TagPolicy
 from barrel_p2p.overlay.hyparview import events
 from barrel_p2p.overlay.hyparview.machine import HyParView
@@ -48,9 +46,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         addresses: Where peers listen. Addresses of contacts are added.
 
     Attributes:
-        backlog: Keeps the program's messages until the node has joined.
         broadcasts: Carries broadcasts to all nodes of the overlay.
-        gossip: The same for users.
         idle: Closes channels that nobody uses.
         subscribers: The processes that get membership events.
         on_first_join: Functions that are called when ``join`` has brought a lone node into a cluster.
@@ -77,11 +73,9 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         self._look_up: asyncio.Task[None] | None = None
         self._extra_look_up: asyncio.Task[None] | None = None
         self._contact_watchers: list[Callable[[Sequence[Atom]], None]] = []
-        self.backlog = Backlog(kernel)
-        self.broadcasts = BroadcastDriver(kernel, self, self._machine.is_silent, self.backlog)
+        self.broadcasts = BroadcastDriver(kernel, self, self._machine.is_silent)
         self._departure_watchers: list[Callable[[Atom], None]] = []
         self.broadcasts.handle(DEPARTURES, self._departed, TagPolicy(is_idempotent=True, is_urgent=True))
-        self.gossip = Gossip(self.broadcasts, kernel)
         self.idle = IdleChannels(kernel, self._machine.needs)
         self.subscribers = Subscribers()
         self.on_first_join: list[Callable[[], None]] = []
@@ -164,7 +158,6 @@ class Overlay(PeerDriver, PeerListener, NodeService):
             if look_up is not None:
                 look_up.cancel()
         self._settle(NotConnected(f"{self._name} stops"))
-        self.backlog.stop()
         self.broadcasts.stop()
         self.idle.stop()
 
@@ -227,12 +220,12 @@ class Overlay(PeerDriver, PeerListener, NodeService):
                 async with self._context.timeout(timeout):
                     await joined
             except TimeoutError:
-                raise NotConnected(f"found no way into the cluster within {timeout:g} s: {self._failures()}") from None
+                raise NotConnected(f"found no way into the cluster within {timeout:g} s: {self.failures()}") from None
 
     def refusal(self) -> str | None:
         """Say why all contacts refuse this node, if they do."""
         is_refused = self._contacted and all(map(self._connections.refused_by, self._contacted))
-        return f"no contact lets this node in: {self._failures()}" if is_refused else None
+        return f"no contact lets this node in: {self.failures()}" if is_refused else None
 
     def _level_of_failed_join(self, contact: str) -> int:
         """A contact that doesn't answer at first may be starting too. A refusal is a fault at once."""
@@ -240,7 +233,8 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         is_refused = self._connections.refused_by(Atom(contact))
         return logging.INFO if may_be_starting and not is_refused else logging.WARNING
 
-    def _failures(self) -> str:
+    def failures(self) -> str:
+        """Say why each contact can't be reached."""
         return "; ".join(map(self._connections.away, self._contacted)) or "no name in contact_nodes has an address"
 
     def leave(self) -> None:
@@ -318,8 +312,6 @@ class Overlay(PeerDriver, PeerListener, NodeService):
             case events.Notify(what):
                 for listener in self._listeners:
                     listener(what)
-                if isinstance(what, (events.PeerUp, events.Left)):
-                    self.backlog.release_broadcasts()
                 self._notify(what)
             case events.WarnOfFullView(peer):
                 text = (

@@ -83,7 +83,7 @@ class Offers(Reservations):
         self._changed = asyncio.Event()
         self._tasks = Tasks(context.runtime.loop)
         self.on_unready: list[Callable[[], None]] = []
-        joining.on_ready.append(self._changed.set)
+        joining.status.watch(self._changed.set)
         registry.reservations = self
 
     def holder(self, name: Any) -> Pid | None:
@@ -107,6 +107,7 @@ class Offers(Reservations):
             return holder
         service = self._registry.checked(name, pid, meta)
         name = service.name
+        self._joining.status.use()
         self._isolate(name, pid)
         self._registry.meters.track(name, "pool")
         monitor = self._runtime.watch(pid, lambda _: self._release(pid))

@@ -6,6 +6,7 @@ from contextlib import suppress
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.joining.service import JoiningService
+from barrel_p2p.membership.joining.status import JoinState
 from barrel_p2p.pools.advice import no_instance, no_match
 from barrel_p2p.pools.directory import Directory, Pool
 from barrel_p2p.pools.offers import Offers
@@ -34,11 +35,13 @@ class InstanceSearch:
     async def find(self, call: NamedCall, retry: Retry | None) -> Pool:
         """This node may be joining, others may know a new instance, or its own may soon be offered."""
         name, where = call.to.name, call.to._where
+        status = self._joining.status
+        status.use()
         found = await self._ask_others(call)
-        if found is None and not self._joining.ready:
+        if found is None and status.state is JoinState.JOINING:
             with suppress(TimeoutError):
                 async with self._context.timeout(call.time_left()):
-                    await self._joining.met_cluster()
+                    await status.settled(with_any_member=True)
             found = await self._ask_others(call)
         if found is None:
             await self._offers.wait_for(name, where, call.time_left())

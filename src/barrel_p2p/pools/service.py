@@ -5,6 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
 from typing import Any, Final
 
 from barrel_p2p.distribution.context import NodeService, ServiceContext
@@ -101,10 +102,13 @@ class PoolsService(NodeService, Resolver):
             self.send_to(pid, sender, message)
 
     def keep_or_raise(self, to: ServerName, sender: Process | None, message: Any) -> None:
-        if not self._early_casts.keep(to, sender, message, is_starting_here=self.offers.is_waiting(to.name, to._where)):
-            error = NoProc(NOPROC, f"nobody is registered as {to!r}")
-            self._meters.call_failed(to.name, "pool", error)
-            raise error
+        if not self._early_casts.keep(to, sender, message, partial(self._count_failure, to)):
+            raise self._count_failure(to)
+
+    def _count_failure(self, to: ServerName) -> NoProc:
+        error = NoProc(NOPROC, f"nobody is registered as {to!r}")
+        self._meters.call_failed(to.name, "pool", error)
+        return error
 
     def send_to(self, pid: Pid, sender: Process | None, message: Any) -> None:
         message = isolated(self._runtime.find(pid), message)

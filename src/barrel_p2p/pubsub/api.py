@@ -47,7 +47,7 @@ class PubSub(Topics):
 
         Raises:
             EncodeError: The message can't be encoded, or is too large (``MessageTooLarge``). Nothing was sent.
-            NotConnected: The node has stopped.
+            NotConnected: The node has stopped. Or it is a client in no cluster, and has no subscriber of the topic.
         """
         runtime_of(self._runtime)  # checks the thread
         await self._service.publish(topic_key(topic), message)
@@ -60,11 +60,12 @@ class PubSub(Topics):
 
         Raises:
             EncodeError: The message can't be encoded, or is too large (``MessageTooLarge``). Nothing was sent.
-            NotConnected: The node has stopped.
+            NotConnected: The node has stopped. Or it is a client in no cluster, and has no subscriber of the topic.
         """
         key = topic_key(topic)
         if get_ident() != self._runtime.thread:
             self._service.check_running()
+            self._service.check_cluster_from_thread(key)
             self._from_thread(self._service.send, key, self._runtime.snapshot(message))
             return
         self._service.send(key, message)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from functools import partial
-from typing import Any, Final, Literal
+from typing import Any, Final
 
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import NodeService
@@ -16,6 +16,8 @@ from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.distribution.limits import ENVELOPE, own_limits
 from barrel_p2p.distribution.peer_driver import PeerDriver
 from barrel_p2p.errors import NotConnected
+from barrel_p2p.membership.joining.early_messages import EarlyMessages
+from barrel_p2p.membership.joining.status import JoinState
 from barrel_p2p.membership.peer import PeerChanged, State
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.instruments import PUBSUB_DROPPED
@@ -46,18 +48,18 @@ log = logging.getLogger("barrel_p2p.pubsub")
 
 LINGER_S: Final = 0.25  # from the last message to the stop, for interests that are under way
 PING_S: Final = 1.0  # The timeout for a neighbour to confirm that it has sent all interests.
-UNJOINED_S: Final = 5.0  # from the message of a client to the warning that it has not joined; a join takes less
 PUBLISHES: Final = 250  # in a time slice: about a millisecond, after which subscribers on this node can read
 
 
 class PubSubService(PeerDriver, NodeService):
-    def __init__(self, kernel: Kernel, overlay: Overlay, membership: Membership) -> None:
+    def __init__(self, kernel: Kernel, overlay: Overlay, membership: Membership, early: EarlyMessages) -> None:
         self._run = (kernel.name, kernel.creation)
         self._interests = interests.Interests(self._run, self._is_present, self._is_connected)
         super().__init__(self._interests, kernel, wire.NAME)
         self._kernel = kernel
         self._overlay = overlay
-        self._backlog = overlay.backlog
+        self._early = early
+        self._status = early.status
         self._membership = membership
         self._encode = kernel.options.codec(exact_empty_str=True, around=AROUND_PAYLOAD + 1).encode
         self._limit = own_limits(kernel.options.max_message).user
@@ -66,10 +68,8 @@ class PubSubService(PeerDriver, NodeService):
         self._sender: Sender | None = None  # until this node publishes
         self._receiver = Receiver(kernel, self.subscribers, lambda *known: self.tell(interests.Outdated(*known)))
         self._topics = TopicsDriver(kernel, overlay, self._interests, self._tell_sender)
-        self._standing: Literal["new", "member", "left"] = "new"
         self._published = 0
         self._time_slice = TimeSlice(kernel.runtime.now, awaits=PUBLISHES)
-        self._may_be_lonely = kernel.is_client  # until the first message that needs a cluster
         overlay.listen(self._view_changed)
         self._trimmer = Trimmer()
         trim = None if kernel.is_client else self._trimmer.trim  # The clients behind a client need all that it has got.
@@ -85,8 +85,6 @@ class PubSubService(PeerDriver, NodeService):
             self.tell(interests.Stopping())
             if self._sender is not None:
                 await self._finish(self._sender)
-            if "unjoined" in self._timers:
-                self._check_joined()
         finally:
             super().stop()
             self._overlay.broadcasts.handle(wire.NAME, None, self._policy)
@@ -111,13 +109,15 @@ class PubSubService(PeerDriver, NodeService):
     # --- publishing ---------------------------------------------------------------------------------------------------
 
     def _topic_changed(self, topic: bytes, subscribed: bool) -> None:
+        if subscribed:
+            self._status.use()
         self.tell(interests.TopicChanged(key_of(topic), subscribed))
 
     async def publish(self, topic: bytes, message: Any) -> None:
         """Send a message as soon as no subscriber's node is congested."""
         while gates := self.gates(topic):
             await gates[0].future()
-        if self._stopped:
+        if self._stopped or self._status.is_adrift:
             await asyncio.sleep(0)  # A loop that retries must not hold the event loop.
         if self.send(topic, message) or self._time_slice.must_give_way():
             await self._time_slice.next_turn()
@@ -133,16 +133,27 @@ class PubSubService(PeerDriver, NodeService):
         if self._stopped:
             raise self._stopped_error()
         full = False
-        if self._standing == "new" and self._backlog.keeps_broadcasts:
-            self._backlog.keep_broadcast(partial(self._send_to_peers, topic, body), size, self._count_unjoined)
-        else:
+        if self._status.state is JoinState.JOINED or not self._keep(topic, body):
             full = self._send_to_peers(topic, body)
         if topic in self.subscribers.topics:  # they get a copy, as on other nodes
             self.subscribers.deliver(topic, self._kernel.codec.decode(body), caller_in(self._kernel.runtime))
-        elif self._may_be_lonely:
-            self._may_be_lonely = False
-            self._timers.start("unjoined", UNJOINED_S, self._check_joined)
         return full
+
+    def _keep(self, topic: bytes, body: bytes) -> bool:
+        """Return whether a message waits for the node's join. Raises NotConnected if nobody could get it."""
+        if topic in self.subscribers.topics:
+            self._early.use_cluster()
+        else:
+            self._early.require_cluster()
+        if not self._early.keeps_broadcasts:
+            return False
+        self._early.keep_broadcast(partial(self._send_to_peers, topic, body), len(topic) + len(body), self._kept_until)
+        return True
+
+    def check_cluster_from_thread(self, topic: bytes) -> None:
+        """The event loop would only log this error. A client with a connection joins there."""
+        if self._status.is_adrift and not self._kernel.channels and topic not in self.subscribers.topics:
+            self._early.require_cluster()
 
     def check_running(self) -> None:
         if self._stopped:
@@ -154,23 +165,21 @@ class PubSubService(PeerDriver, NodeService):
     def _send_to_peers(self, topic: bytes, body: bytes) -> bool:
         """Return whether the message has filled a chunk."""
         # A connected node may have joined before its seed hears of it. So the seed must keep these messages.
-        if self._standing == "member" or (self._standing == "new" and self._kernel.connections.open):
+        if self._status.state is not JoinState.LEFT and (
+            self._status.has_had_neighbour or self._kernel.connections.open
+        ):
             self._published += 1
             return (self._sender or self._start_sender()).add(topic, body)
         return False
 
-    def _count_unjoined(self) -> None:
-        self._kernel.telemetry.count(PUBSUB_DROPPED, self._kernel.name, "not_joined")
-
-    def _check_joined(self) -> None:
-        if self._standing == "new":
-            text = "this client is in no cluster, so nobody gets what it publishes: give it contact_nodes, or join"
-            log.warning(text)
+    def _kept_until(self, has_left: bool) -> None:
+        if not has_left:
+            self._kernel.telemetry.count(PUBSUB_DROPPED, self._kernel.name, "not_joined")
 
     def gates(self, topic: bytes) -> list[Gate]:
         """The closed gates that publishers of a topic must wait for."""
-        if self._backlog.gate.closed and self._backlog.keeps_broadcasts:
-            return [self._backlog.gate]
+        if self._early.gate.closed and self._early.keeps_broadcasts:
+            return [self._early.gate]
         sender = self._sender
         return sender.gates(topic) if sender is not None and sender.congested else []
 
@@ -201,16 +210,14 @@ class PubSubService(PeerDriver, NodeService):
     def _view_changed(self, what: Notification) -> None:
         match what:
             case PeerUp(peer):
-                if self._standing == "new" and self._sender is not None:
+                if not self._status.has_had_neighbour and self._sender is not None:
                     self._sender.tell(Joined())
-                self._standing = "member"
                 channel = self._kernel.find_channel(Atom(peer))
                 floods = channel is None or channel.is_python
                 self.tell(interests.NeighbourUp(Atom(peer), floods))
             case PeerDown(peer):
                 self.tell(interests.NeighbourDown(Atom(peer)))
             case Left():
-                self._standing = "left"
                 self.tell(interests.NeighbourDown(None))
 
     def _peer_changed(self, change: PeerChanged) -> None:

@@ -18,6 +18,7 @@ from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import NameTaken
 from barrel_p2p.membership.erlang.entries import ErlangEntries
 from barrel_p2p.membership.erlang.runs import ErlangRuns
+from barrel_p2p.membership.joining.early_messages import EarlyMessages
 from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.reaper import Reaper
 from barrel_p2p.membership.service import Membership
@@ -78,7 +79,12 @@ Watcher = Callable[[Sequence[ServiceChange]], None]
 
 class RegistryService(PeerListener, NodeService):
     def __init__(
-        self, context: ServiceContext, overlay: Overlay, replication: Replication, membership: Membership
+        self,
+        context: ServiceContext,
+        overlay: Overlay,
+        replication: Replication,
+        membership: Membership,
+        early: EarlyMessages,
     ) -> None:
         self.table = membership.table
         self._tellings = Timers(context)  # Erlang nodes that will be told of our services
@@ -108,7 +114,8 @@ class RegistryService(PeerListener, NodeService):
             REGISTRY, self.state, notify=self._changed, slices=service_slices, joins_deltas=True, tells_erlang=True
         )
         self.replicated: Final = (self.state.entries, self._replica)
-        self.early_casts = EarlyCasts(context, overlay.backlog)
+        self.early_casts = EarlyCasts(context, early)
+        self.status: Final = early.status
         self.search = SearchDriver(context, overlay, self._first_for_others)
         self.proxies = Proxies(context, self.lookup)
         self.meters = Meters(context, self.lookup)

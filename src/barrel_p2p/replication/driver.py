@@ -42,6 +42,7 @@ REPLICA = Atom("$barrel_p2p_replica")
 COPIES: Final = Atom(Feature.COPIES.value)
 WINDOW: Final = 2  # marks, which are up to 800 entries. Merging them takes some ten milliseconds
 STOP_PATIENCE_S: Final = 3.0  # A stopping node gives up a peer that is silent for this time.
+ROUND_TRIPS: Final = 3  # of a round between copies that differ
 _WITH_DELTA: Final = ("delta", "full_sync")
 
 Slices = Callable[[Any], Iterator[Any] | None]
@@ -156,6 +157,13 @@ class ReplicaDriver(PeerDriver):
     def compare(self, peer: Atom) -> None:
         """Begin a round with a connected Python node now, and exchange version vectors."""
         self.tell(events.CompareAsked(peer))
+
+    async def compare_once(self, peer: Atom) -> None:
+        """Wait for the end of such a round. The peer answers a ping after the earlier messages of the round."""
+        self.compare(peer)
+        for _ in range(ROUND_TRIPS):
+            if not self.machine.is_comparing(peer) or not await self._context.ping(peer, STOP_PATIENCE_S):
+                return
 
     def learn(self, delta: Any) -> None:
         """Merge a delta that has overtaken its broadcast."""

@@ -31,7 +31,7 @@ that need them (``MapState.shares_tombstones``), and in answer to a removed valu
 
 Entries that arrive by a round were not broadcast, so other replicas may lack them too. The replica therefore soon
 compares with its other peers, and sends the new entries of a map to its Erlang neighbours. Rounds don't get past a node
-without the replica. So a map that only some nodes have open also has *partners* (``maps/holders.py``). A partner is
+without the replica. So a map that only some nodes have open also has *partners* (``copies/holders.py``). A partner is
 dialled only if this copy has changed since both were equal.
 
 Departures from the Erlang library, beside the digests:
@@ -167,6 +167,7 @@ class Replica(TableMachine[Event, Action]):
     Attributes:
         partners: Each with the root at which its copy was last equal to ours.
         unconfirmed: The lowest stamp of the user's writes since this copy was last equal to another one.
+        has_unshared_writes: The user has written, and no other holder has ended since. ``copies`` resets it.
         may_know_more: Since a program's own type was last shared with a holder, a copy has brought it news, or the
             holders have changed. The latter covers a hand-over to a type that doesn't tell what is new to it.
     """
@@ -200,6 +201,7 @@ class Replica(TableMachine[Event, Action]):
         self.partners: dict[Atom, bytes | None] = {}  # until the next ``PartnersChanged``
         self._merged: dict[Atom, None] = {}  # the holders whose copies this one has merged, until ``HolderChanged``
         self.unconfirmed: int | None = None
+        self.has_unshared_writes = False
         self.may_know_more = False
         self._spread_at, self._spread_delay = -inf, 0.0
         self._started_at = inf
@@ -270,6 +272,7 @@ class Replica(TableMachine[Event, Action]):
 
     def note_write(self, stamp: int = 0) -> None:
         """The user has written. Only maps have stamps. This leads to no action, so it needs no event."""
+        self.has_unshared_writes = True
         if self.unconfirmed is None or stamp < self.unconfirmed:
             self.unconfirmed = stamp
 
@@ -353,7 +356,7 @@ class Replica(TableMachine[Event, Action]):
             self._out.append(StartTimer(TIDY, self._now + (TIDY_S if done else TIDY_AGAIN_S), relaxed=done))
             return
         if event.timer == SPREAD:
-            if any(self._peers[peer].has_replica and self._is_comparing(peer) for peer in self._peers):
+            if any(self._peers[peer].has_replica and self.is_comparing(peer) for peer in self._peers):
                 self._spread_soon()  # those rounds may have missed the news
             for peer in self._peers:
                 self._compare(peer)
@@ -693,11 +696,11 @@ class Replica(TableMachine[Event, Action]):
         if not self._peers[peer].python or self._state.comparable() is None:
             return False
         self._peers[peer].is_deferred = self.is_filling
-        if not self.is_filling and not self._is_comparing(peer):
+        if not self.is_filling and not self.is_comparing(peer):
             self._begin(peer, last=False)
         return True
 
-    def _is_comparing(self, peer: Atom) -> bool:
+    def is_comparing(self, peer: Atom) -> bool:
         return peer in self._rounds and self._now - self._rounds[peer].began < ROUND_S
 
     def _ask_again(self, peer: Atom, mine: _Round) -> None:

@@ -233,21 +233,20 @@ async def test_a_client_loses_no_reminder_in_silence(world):
     fired = Fired()
     shop = await world.start("shop", fired.listen)
     client = await world.client()
-    assert await client.run(client.node.ping, shop.name)
     with pytest.raises(NotConnected, match="contact_nodes"):
         await remind(client, ["refused"], 0)
-    await client.run(client.node.join, shop.name)
+    assert await client.run(client.node.ping, shop.name)
     await remind(client, KEYS, 0)
     await client.stop()
     await world.until(lambda: fired == Counter(KEYS))
-    assert not logged(world, "may be lost", logging.WARNING)
+    assert not logged(world, "may lack entries", logging.WARNING)
 
     client = await world.client(contact_nodes=[shop.name])
     client.unplug()
     with pytest.raises(NotConnected, match="no member answers this client"):
         await remind(client, ["cut off"], 0)
     await client.stop()
-    assert logged(world, "1 reminders of this client may be lost", logging.WARNING)
+    assert logged(world, "other nodes may lack entries of its reminders", logging.WARNING)
 
 
 @story

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
+from barrel_p2p.copies.user_replica import PREFIX
 from barrel_p2p.replication.driver import STOP_PATIENCE_S
 from barrel_p2p.replication.pulls import NEARLY_EMPTY
-from barrel_p2p.replication.user_replica import PREFIX
 from harness.replication.replicas import Tally
 from harness.stories import story
 
@@ -244,16 +244,6 @@ async def test_a_crdt_finds_a_copy_that_is_no_neighbour(world):
     await asyncio.sleep(2)
     there = await second.run(second.node.replicate, "visits", Tally())
     await world.until(lambda: there.state == {1: 1}, within=5)
-
-
-@pytest.mark.slow
-@story
-async def test_a_crdt_hands_its_writes_over_at_a_stop(world):
-    stays = await world.start("stays")
-    visits = await stays.run(stays.node.replicate, "visits", Tally())
-    job = await world.start("job", lambda node: node.replicate("visits", Tally()).write(1), contact_nodes=[stays.name])
-    await job.stop()
-    assert visits.state == {1: 1}
 
 
 @story

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from barrel_p2p import Atom, GenServer, NoProc, NotConnected, call, receive, spawn, stop, via
-from barrel_p2p.maps.holders import partners
+from barrel_p2p.copies.holders import partners
 from barrel_p2p.membership.relays import Relays
 from harness.logs import warnings_of
 from harness.stories import story

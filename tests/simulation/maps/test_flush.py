@@ -167,13 +167,11 @@ async def test_a_client_warns_of_writes_that_end_with_its_file(world):
 
 
 @pytest.mark.parametrize("persist", [False, True])
-@pytest.mark.parametrize("past", ["nothing", "a connection", "a cluster"])
+@pytest.mark.parametrize("past", ["nothing", "a cluster"])
 @story
 async def test_a_client_without_contacts_warns_of_writes_that_end_with_it(world, past, persist):
     (member,) = await world.cluster(1, opener())
     operator = await world.client(opener(persist=persist))
-    if past == "a connection":
-        await operator.run(lambda: operator.node.connect(member.name))
     if past == "a cluster":
         await operator.run(lambda: operator.node.join(member.name))
         await member.stop()

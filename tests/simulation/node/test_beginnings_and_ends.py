@@ -89,17 +89,6 @@ async def test_each_message_around_the_join_arrives_once(world, way, seed):
 
 @WAYS
 @story
-async def test_a_script_that_sends_and_stops_at_once_delivers(world, way):
-    (seed,) = await world.cluster(1)
-    notes = await receiver(seed, way)
-    job = await world.start("job", lambda node: tell(node, way, "only"), contact_nodes=[seed.name])
-    await job.stop()
-    await asyncio.sleep(1)
-    assert notes == ["only"]
-
-
-@WAYS
-@story
 async def test_a_message_is_kept_for_ten_seconds_as_it_was_sent(world, way):
     seed, late = await cut_off_newcomer(world)
     notes = await receiver(seed, way)
@@ -156,7 +145,7 @@ async def test_a_call_comes_after_the_early_casts(world, way):
 
 @pytest.mark.parametrize("way", ADDRESSES)
 @story
-async def test_only_a_cast_that_can_be_sent_is_kept_and_only_until_the_join(world, way):
+async def test_only_a_cast_that_can_be_sent_is_kept_and_only_for_ten_seconds(world, way):
     seed, late = await cut_off_newcomer(world)
     with pytest.raises(NoProc):
         await late.run(send, ADDRESSES[way], "plain")
@@ -165,9 +154,13 @@ async def test_only_a_cast_that_can_be_sent_is_kept_and_only_until_the_join(worl
     world.heal()
     await late.run(late.node.wait_ready)
     await late.run(tell, late.node, way, "for nobody")
+    await asyncio.sleep(6)
+    await late.run(tell, late.node, way, "in time")
+    await asyncio.sleep(5)
     notes = await receiver(seed, way)
     await asyncio.sleep(15)
-    assert not notes and not warnings_of(world, "drops messages")
+    assert notes == ["in time"]
+    assert len(warnings_of(world, "has dropped casts that found no server")) == 1
 
 
 @story

@@ -5,7 +5,7 @@ import zlib
 
 import pytest
 
-from barrel_p2p import Atom, receive, spawn
+from barrel_p2p import Atom, NotConnected, receive, spawn
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.pubsub import history, send_window, wire
 from barrel_p2p.pubsub.chunks import Packer, unpack
@@ -505,12 +505,11 @@ async def test_gossip_slows_its_sender_and_a_loss_is_reported(world):
 
 
 @story
-async def test_a_client_that_publishes_in_no_cluster_is_warned(world):
-    (alice,) = await world.cluster(1)
-    joined, script, worker = await world.client(contact_nodes=[alice.name]), await world.client(), await world.client()
-    await worker.run(worker.node.connect, alice.name)
-    for client in (joined, script, worker):
-        await client.run(publish, client, range(3))
-    await script.stop()
-    await asyncio.sleep(10)
-    assert sum("in no cluster" in line.text for line in world.log) == 2
+async def test_a_client_in_no_cluster_publishes_only_to_its_own_subscribers(world):
+    script = await world.client()
+    with pytest.raises(NotConnected, match="join"):
+        await script.run(publish, script, range(3))
+    got = listen(script, "prices")
+    await asyncio.sleep(1)
+    await script.run(publish, script, range(3))
+    await world.until(lambda: len(got) == 3)

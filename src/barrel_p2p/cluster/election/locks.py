@@ -179,7 +179,7 @@ class Locks(NodeService):
         log.error(text, Shown(name), stack)
 
     def _obstacle(self, name: Any, quorum: int) -> str:
-        if not self._joining.attachment.is_attached and (reasons := self._joining.unready_reasons()):
+        if not self._joining.status.is_attached and (reasons := self._joining.unready_reasons()):
             return f"this node is in no cluster yet: {reasons[0]}"
         voters = len(self._members.python_members())
         if voters < quorum:

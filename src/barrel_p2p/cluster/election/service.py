@@ -21,7 +21,7 @@ from barrel_p2p.distribution.peer_driver import PeerDriver
 from barrel_p2p.errors import NameTaken
 from barrel_p2p.membership.erlang.entries import ErlangEntries
 from barrel_p2p.membership.erlang.runs import ErlangRuns
-from barrel_p2p.membership.joining.attachment import Attachment
+from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.peer import OnLease
 from barrel_p2p.membership.reaper import Reaper
 from barrel_p2p.membership.service import Membership
@@ -69,10 +69,11 @@ class ElectionService(NodeService):
         overlay: Overlay,
         replication: Replication,
         membership: Membership,
-        attachment: Attachment,
+        joining: JoiningService,
     ) -> None:
-        self.attachment = attachment
-        attachment.on_change.append(self._attachment_changed)
+        self._attachment = joining.attachment
+        self.status = joining.status
+        self.status.watch(self._attachment_changed)
         self._name = context.name
         self.tokens = TokenFile(context, self._reserved, self._disk_failed)
         self._settling = Timers(context)
@@ -100,8 +101,8 @@ class ElectionService(NodeService):
 
     def start_candidacy(self, name: Any, process: Process, priority: int, quorum: int | None) -> None:
         key = self._unused_key(name)
-        self.attachment.prepare_candidacy()
-        is_withdrawn = quorum is None and not self.attachment.is_attached
+        self._attachment.prepare_candidacy()
+        is_withdrawn = quorum is None and not self.status.is_attached
         if quorum is None and not is_withdrawn:
             self._stand(name, process.pid, priority)
         ref = self._runtime.reference()
@@ -228,7 +229,7 @@ class ElectionService(NodeService):
             self._withdraw(candidate)
 
     def _attachment_changed(self) -> None:
-        if self.attachment.is_attached:
+        if self.status.is_attached:
             self._stand_again()
             return
         for candidate in [candidate for candidate in self._ours.values() if candidate.quorum is None]:
@@ -240,7 +241,7 @@ class ElectionService(NodeService):
         self._replica.write(candidates.Resign(candidate.name))
 
     def _stand_again(self) -> None:
-        if not self.attachment.is_attached:
+        if not self.status.is_attached:
             return
         for candidate in [candidate for candidate in self._ours.values() if candidate.is_withdrawn]:
             try:
@@ -323,7 +324,7 @@ class VotesDriver(PeerDriver):
         return self.machine.recent_leader(name, self._context.now())
 
     def _voters(self, name: Any) -> list[Atom]:
-        if not self._election.attachment.is_attached:  # With a quorum of 1, the node would elect itself.
+        if not self._election.status.is_attached:  # With a quorum of 1, the node would elect itself.
             return []
         nodes = self._membership.table.python_members()
         return rendezvous.owners(nodes, rendezvous.partition(name), len(nodes))

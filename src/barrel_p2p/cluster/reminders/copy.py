@@ -3,7 +3,7 @@
 Tombstones expire. After that, only the version vector keeps a node that was away from bringing a reminder back (see
 ``replication.version_vector``). Replicas exchange their vectors every five minutes, so the last reminders of a node
 that leaves would be in nobody's vector. A node therefore compares its copy with a neighbour soon after it has set a
-reminder, and before it stops. If the copies are equal, it also knows that its reminders have arrived.
+reminder. ``copies`` does so at its stop, and delivers its last writes.
 
 Most clients have no copy (``relay``).
 """
@@ -19,6 +19,9 @@ from typing import Any, Final
 from barrel_p2p.cluster.reminders.begun import BegunReminders
 from barrel_p2p.cluster.reminders.file import FILE, REMINDER_FORMAT, ReminderFile
 from barrel_p2p.cluster.reminders.kinds import check, token
+from barrel_p2p.copies import sharing
+from barrel_p2p.copies.holders import Everywhere
+from barrel_p2p.copies.service import Copies
 from barrel_p2p.disk.pending import PendingWrite
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import ConfigError, MessageTooLarge, StoreError
@@ -35,7 +38,6 @@ from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.slices import in_slices
 from barrel_p2p.support.tasks import start_task
-from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.tolerance import unchecked
@@ -50,9 +52,9 @@ MAX_PAYLOAD: Final = 1 << 16  # each travels through every node, and stays on it
 NEXT_MS_S: Final = 0.002  # a sleep that ends in a later millisecond, although uvloop rounds its clock
 # From a write to the comparison, which many writes share. While copies differ, it grows to the replicas' own interval.
 COMPARE: Final = Backoff(1.0, 30.0)
-HAND_OVER_S: Final = (0.25, 0.75, 2.0)  # for each comparison of a node that stops
+NAME: Final = Everywhere("reminders")
+HAND_OVER_S: Final = 3.0  # for the writes of processes that end with their node
 SEND_OFF_S: Final = 0.1  # for a neighbour's answer. Without one, the transport has still had time to send.
-POLL_S: Final = 0.005  # between two looks whether that has ended
 INDEXED_AT_ONCE: Final = 1000  # reminders in one turn of the event loop
 RECENT_MS: Final = 1_200_000  # within which a vector has heard of each living node: four of its periods
 
@@ -118,9 +120,14 @@ class Copy(NodeService):
         self.former_members = self._members = self._read_members()
 
     def attach(
-        self, replication: Replication, membership: Membership, notify: Callable[[Sequence[Change]], None]
+        self,
+        replication: Replication,
+        membership: Membership,
+        copies: Copies,
+        notify: Callable[[Sequence[Change]], None],
     ) -> None:
         self._replication, self._table, self._notify = replication, membership.table, notify
+        self._copies = copies
 
     def replicate(self) -> None:
         """Keep the copy up to date from now on."""
@@ -129,6 +136,8 @@ class Copy(NodeService):
             self._replica = self._replication.open(
                 REMINDERS, self._state, notify=self._changed, persist=self._persist, slices=delta_slices
             )
+            # The caller of a client's write has had its confirmation or its error, so the end raises none.
+            self._copies.open(NAME, sharing.Copy(self._replica, NAME.label, "", sharing.Storage.FILE))
 
     def _changed(self, changes: Sequence[Change]) -> None:
         for change in changes:
@@ -264,20 +273,16 @@ class Copy(NodeService):
 
     # --- comparing ----------------------------------------------------------------------------------------------------
 
-    async def hand_over(self) -> bool:
-        """Return whether a neighbour has all that this node has written. Wait some seconds for that."""
+    async def hand_over(self) -> None:
+        """Deliver what this node has written since the drain of its stop, and end the copy for ``copies``."""
         self._save()
         self._timers.close()
-        self._unconfirmed |= bool(self._state.map) and not self.context.is_client  # it may know more, too
-        for seconds in HAND_OVER_S:
-            if not self._unconfirmed or not self.compare():
-                break
-            await wait_until(lambda: not (self._unconfirmed and self._neighbours()), POLL_S, seconds)
-        return not self._unconfirmed
-
-    def count_own(self) -> int:
-        """How many of the reminders this node has set."""
-        return sum(entry.node == self.context.name for entry in self._state.map.view.values())
+        copy = self._copies.sharing.copies.get(NAME)
+        try:
+            if copy is not None and copy.owes_writes:
+                await self._copies.delivery.deliver(NAME, copy, HAND_OVER_S, "stops")
+        finally:
+            self._copies.close(NAME, delivers=False)
 
     def compare(self) -> bool:
         """Compare with the oldest neighbour, and exchange vectors. False if there is no neighbour that can."""

@@ -320,8 +320,12 @@ class Runner(Driver):
     def _starts_alone(self) -> bool:
         """Whether this node expects no other one, and no reminder from before its start is due during a handover."""
         context = self._context
-        has_contacts = any(contact != context.name for contact in context.options.contact_nodes)
-        if has_contacts or context.is_client or context.slot is not None or self._copy.former_members:
+        if (
+            self._joining.status.has_contacts
+            or context.is_client
+            or context.slot is not None
+            or self._copy.former_members
+        ):
             return False
         return self._first_old_ms > context.calendar.wall_ms() + runs.HANDOVER_S * 1000
 

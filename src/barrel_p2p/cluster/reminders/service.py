@@ -13,6 +13,7 @@ from barrel_p2p.cluster.reminders.kinds import parked
 from barrel_p2p.cluster.reminders.relay import ANSWER_S, Relay
 from barrel_p2p.cluster.reminders.runner import Runner
 from barrel_p2p.cluster.reminders.work import Work
+from barrel_p2p.copies.service import Copies
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import ConfigError, NotConnected
@@ -46,12 +47,14 @@ class RemindersService(NodeService):
         replication: Replication,
         membership: Membership,
         joining: JoiningService,
+        copies: Copies,
         placement: PlacementService,
         registry: RegistryService,
     ) -> None:
         self._context = kernel
         self._is_client = kernel.is_client
         self._overlay = overlay
+        self._status = joining.status
         self._membership = membership
         self._stopped = False
         self.copy = copy
@@ -59,7 +62,7 @@ class RemindersService(NodeService):
         self._delivery = self.runner.delivery
         self._relay = Relay(kernel, membership, self._store)
         self._absence = Absence(kernel, membership, joining, copy, self.runner.release_old)
-        copy.attach(replication, membership, self.runner.changed)
+        copy.attach(replication, membership, copies, self.runner.changed)
         if not self._is_client:
             copy.replicate()
         overlay.listen(self._view_changed)
@@ -77,22 +80,18 @@ class RemindersService(NodeService):
         self.runner.stop()
         try:
             await self._delivery.close()
-            if not await self.copy.hand_over() and self._is_client and (count := self.copy.count_own()):
-                log.warning("%d reminders of this client may be lost: no member has confirmed that it has them", count)
+            await self.copy.hand_over()
         finally:
             await self.copy.stop()
 
     def add(self, work: Work) -> None:
         """Let this node call a function of the user."""
         self._check_running()
-        if self._is_client and not self._context.options.contact_nodes and not self._is_in_cluster():
-            raise NotConnected(
-                "this client is in no cluster, so it would run the function by itself: "
-                "give it contact_nodes, or await node.join(...) first"
-            )
+        self._status.require("it would run the function by itself")
         self.runner.add(work)
 
     def subscribe(self, process: Process) -> None:
+        self._status.use()
         self.copy.replicate()
         self._delivery.subscribe(process)
         self.runner.follow_placement()
@@ -114,7 +113,8 @@ class RemindersService(NodeService):
         self._check_running()
         if not self._is_client:
             return await self._store(key, value)
-        has_cluster = self._is_in_cluster()
+        await self._status.use_and_wait()
+        has_cluster = self._status.reaches_member
         if not has_cluster and not self._delivery.subscribers.any():
             raise NotConnected(
                 "this client is in no cluster, so no other node would hear of its reminders: "
@@ -154,10 +154,6 @@ class RemindersService(NodeService):
     def _check_running(self) -> None:
         if self._stopped:
             raise ConfigError(f"{self._context.name} has stopped: use its reminders only while it runs")
-
-    def _is_in_cluster(self) -> bool:
-        table = self._membership.table
-        return any(table.has_other_members or not table[peer].is_client for peer in self._overlay.linked)
 
     def _view_changed(self, what: Notification) -> None:
         if isinstance(what, PeerUp):

@@ -55,11 +55,13 @@ class Carrier(ABC):
         keys: Identity and pins. None over TCP, which has no keys.
         locator: Chooses the addresses of a dial, except over TCP.
         is_client: The role that this node announces.
+        is_command: This node is that of a ``barrel`` command, and so a client too.
         slot: The slot of this node, which knows the other workers and their ports.
         cork: Postpones the flushes of a QUIC transport, once ``start`` was called.
     """
 
     migrates: ClassVar[bool] = False  # its connections can move to another address
+    is_command = False
     slot: Slot | None = None
     cork: Cork | None = None
     _dialing: ClassVar[type[Dialing]]

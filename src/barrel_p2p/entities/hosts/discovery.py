@@ -25,6 +25,7 @@ from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.wire import ENTITIES, MAX_HOSTS
+from barrel_p2p.membership.joining.status import JoinStatus
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.peer import OnLease
 from barrel_p2p.membership.service import Membership
@@ -62,6 +63,7 @@ class HostDiscovery(PeerListener):
         context: ServiceContext,
         overlay: Overlay,
         membership: Membership,
+        status: JoinStatus,
         known: Callable[[], Known],
         kinds: KnownKinds,
         changed: Callable[[], None],
@@ -69,6 +71,7 @@ class HostDiscovery(PeerListener):
         self._context = context
         self._overlay = overlay
         self._membership = membership
+        self._status = status
         self._known = known
         self._kinds = kinds
         self._changed = changed
@@ -88,10 +91,9 @@ class HostDiscovery(PeerListener):
 
     def wait(self) -> float:
         """For how many seconds this node may not know the others yet."""
-        contacts = [contact for contact in self._context.options.contact_nodes if contact != self._context.name]
         if self._overlay.linked:
             return self._met + SETTLE_S - self._context.now()
-        return self._start + JOIN_S - self._context.now() if contacts else 0.0
+        return self._start + JOIN_S - self._context.now() if self._status.has_contacts else 0.0
 
     def note_all_met(self) -> None:
         """The test kit has seen that this node knows all members."""

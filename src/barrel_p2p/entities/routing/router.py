@@ -99,7 +99,9 @@ class Router(Driver, Resolver):
         owner: Callable[[str, int, Atom | None], Atom | None],
         send: Send,
         why_not: Callable[[str, Atom | None], str],
+        use_cluster: Callable[[], None],
     ) -> None:
+        self._use_cluster = use_cluster
         self._routes = Routes(context.name, owner)
         super().__init__(self._routes, context)
         self._runtime = context.runtime
@@ -157,6 +159,7 @@ class Router(Driver, Resolver):
         pid = self.known_pid(name)
         if pid is not None and pid not in missed:
             return pid
+        self._use_cluster()
         kind, key = name
         known = Key(self._snapshots.copy(key))
         if pid is not None:
@@ -216,6 +219,7 @@ class Router(Driver, Resolver):
         if pid is not None:
             self._send_to(pid, sender, message)
         else:
+            self._use_cluster()
             kind, key = name
             capture = self._runtime.tracing.capture
             within = None if capture is None else capture()

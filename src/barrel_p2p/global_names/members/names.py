@@ -161,6 +161,7 @@ class MemberNames(PeerListener):
 
         Waves bring each change, so only a new member needs a search. A silent one brings its names when it returns.
         """
+        await self._joining.status.use_and_wait()
         await self._driver.awake()
         arrivals = self._arrivals
         while (pid := self.whereis(name)) is None and self._searched_at < arrivals and not self._driver.mesh:
@@ -175,7 +176,7 @@ class MemberNames(PeerListener):
         return self.whereis(name)
 
     async def _search(self) -> None:
-        await self._joining.met_cluster()
+        await self._joining.status.settled(with_any_member=True)
         arrivals = self._arrivals
         checksums = await self._waves.ask_all(CHECKSUM, insists=False)
         await self._pull_differing(checksums)
@@ -185,7 +186,7 @@ class MemberNames(PeerListener):
         """Get the names of all members."""
         if self._driver.mesh:
             return
-        await self._joining.settled()
+        await self._joining.status.settled()
         await self._erlang.join()
         arrivals = self._arrivals
         checksums = await self._waves.ask_all(CHECKSUM)
@@ -225,7 +226,7 @@ class MemberNames(PeerListener):
         await self._joining.attachment.wait_to_ask()
         if self._driver.mesh:
             return await self._driver.operate(change)
-        await self._joining.settled()  # a member that this node is about to meet may have the name
+        await self._joining.status.settled()  # a member that this node is about to meet may have the name
         await self._driver.awake()
         await self._erlang.join()
         if self._is_erlang(holder.pid):

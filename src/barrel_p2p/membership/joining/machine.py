@@ -113,6 +113,11 @@ class Joining(TableMachine[events.Event, events.Action]):
         return tuple(self._former.values()) if self._unsaved else None
 
     @property
+    def expects_members(self) -> bool:
+        """Whether it has other contacts, or remembers a member."""
+        return not self._is_seed or bool(self._former)
+
+    @property
     def absent_contacts(self) -> list[str]:
         """The contacts that have never been members: those of the latest lookup, or else those of the option."""
         contacts = dict.fromkeys([*self._contacts, *self.unanswered])

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from barrel_p2p.disk.pending import PendingWrite
@@ -16,9 +15,9 @@ from barrel_p2p.errors import NotConnected
 from barrel_p2p.membership.joining import events
 from barrel_p2p.membership.joining.attachment import Attachment
 from barrel_p2p.membership.joining.file import FILE, MembersFile, Remembered
-from barrel_p2p.membership.joining.isolation import ClientIsolation
-from barrel_p2p.membership.joining.machine import GRACE, Joining, is_seed
+from barrel_p2p.membership.joining.machine import Joining, is_seed
 from barrel_p2p.membership.joining.redials import Redials
+from barrel_p2p.membership.joining.status import JoinStatus
 from barrel_p2p.membership.path_checks import PROBE_S
 from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.service import Membership
@@ -26,7 +25,6 @@ from barrel_p2p.net.discovery.slots import READY
 from barrel_p2p.overlay.hyparview.events import Left, Notification, PeerUp
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.support.machine import Driver
-from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.membership")
@@ -35,7 +33,6 @@ log = logging.getLogger("barrel_p2p.membership")
 #: after at most 15 of them.
 RETRIES_AWAITED: Final = 16
 MAX_WAIT: Final = 80.0  # The upper limit of that wait, in seconds.
-SETTLE_S: Final = 2 * GRACE  # a node whose contacts answer is ready by then
 
 Entry = dict[Atom, int | None]
 """The nodes through which a node has entered its cluster, each with its creation."""
@@ -57,15 +54,12 @@ class JoiningService(Driver, PeerListener, NodeService):
         self._overlay = overlay
         self._membership = membership
         self.redials = Redials(kernel, overlay, membership)
-        self.isolation = ClientIsolation(kernel, overlay, SETTLE_S)
-        self.attachment = Attachment(kernel, overlay, membership, lambda: self.ready, self.join)
+        self.status = JoinStatus(kernel, overlay, membership, lambda: self.ready, self.join)
+        self.attachment = Attachment(kernel, self.status)
         self._file = MembersFile(kernel.disk)
         self._remembered = self._file.load() if is_seed(kernel.name, contacts) else Remembered()
         self._to_save: tuple[events.FormerMember, ...] = ()
         self._saving = PendingWrite(kernel, kernel.runtime.loop, lambda: self._file.save(self._to_save), _warn_of_disk)
-        self._progress = asyncio.Event()
-        self.on_ready: list[Callable[[], None]] = [self._progress.set, self.attachment.review]
-        self._settles_at = kernel.now() + SETTLE_S
         self._entry: Entry = {}  # until the node enters a cluster again
 
     def start(self) -> None:
@@ -83,12 +77,12 @@ class JoiningService(Driver, PeerListener, NodeService):
             self._membership.watch(self._peer_changed)
             self._overlay.watch_departures(self._departed)
         self.redials.start()
-        self.attachment.start()
+        self.status.start()
 
     async def stop(self) -> None:  # type: ignore[override]
         super().stop()
         self.redials.stop()
-        self.attachment.stop()
+        self.status.stop()
         if (former := self._machine.unsaved) is not None:
             self._save(former)
         await self._saving.close()
@@ -97,17 +91,6 @@ class JoiningService(Driver, PeerListener, NodeService):
     def ready(self) -> bool:
         """Whether every contact that answers has been in the cluster of this node."""
         return self._machine.ready
-
-    async def settled(self) -> None:
-        """Wait while this node starts and looks for its cluster. If it isn't ``ready`` afterwards, it is cut off."""
-        if not self.ready:
-            await wait_until(lambda: self.ready, self._progress, self._settles_at - self._kernel.now())
-
-    async def met_cluster(self) -> None:
-        """Wait while this node starts, but for no further contact once it knows a member."""
-        table = self._membership.table
-        timeout = self._settles_at - self._kernel.now()
-        await wait_until(lambda: self.ready or table.has_other_members, self._progress, timeout)
 
     def unready_reasons(self) -> list[str]:
         if self.ready:
@@ -139,6 +122,12 @@ class JoiningService(Driver, PeerListener, NodeService):
         return [*self.absent_contacts, *former]
 
     @property
+    def is_only_member(self) -> bool:
+        """Whether this member has no contact but itself, and neither knows nor remembers another member."""
+        is_known = self._overlay.active or self._membership.table.has_other_members
+        return self.ready and not (self._is_client or is_known or self._machine.expects_members)
+
+    @property
     def met_contacts(self) -> list[str]:
         """The contacts that have been members of this node's cluster in this run."""
         return self._machine.met_contacts
@@ -150,7 +139,7 @@ class JoiningService(Driver, PeerListener, NodeService):
         A client without a neighbour reaches its cluster through any member that it is connected to.
         """
         if self._is_client and not self._overlay.active:
-            return self._entry_through(*self.attachment.connected_members())
+            return self._entry_through(*self.status.connected_members())
         return self._entry
 
     def _entry_through(self, *nodes: Atom) -> Entry:
@@ -160,7 +149,7 @@ class JoiningService(Driver, PeerListener, NodeService):
         """Those of ``met_contacts`` and ``entry`` that the cluster hasn't lost."""
         table = self._membership.table
         contacts = sorted({*map(Atom, self.met_contacts), *self.entry})
-        near = self.attachment.connected_members() if self._is_client else self._overlay.linked  # Leases come later.
+        near = self.status.connected_members() if self._is_client else self._overlay.linked  # Leases come later.
         return [node for node in contacts if (table.alive(node) or node in near) and not table.is_gone(table[node])]
 
     async def join(self, seed: Atom) -> None:
@@ -208,7 +197,6 @@ class JoiningService(Driver, PeerListener, NodeService):
     def _peer_changed(self, change: PeerChanged) -> None:
         if change.after.is_member and not change.before.is_member:
             self.tell(events.MemberUp(change.node))
-            self._progress.set()
         elif change.before.is_member and not change.after.is_member:
             self.tell(events.MemberDown(change.node))
 
@@ -251,8 +239,7 @@ class JoiningService(Driver, PeerListener, NodeService):
             case events.Ready(dead):
                 if dead:
                     log.warning("%s is ready alone, because nobody listens at %s", self._kernel.name, ", ".join(dead))
-                for watcher in self.on_ready:
-                    watcher()
+                self.status.review()
 
     def _save(self, former: tuple[events.FormerMember, ...]) -> None:
         self._to_save = former

@@ -18,12 +18,13 @@ from msgspec import Struct
 
 from barrel_p2p.cluster.election.locks import Locks
 from barrel_p2p.cluster.reminders.service import RemindersService
+from barrel_p2p.copies.delivery import DRAIN_S
+from barrel_p2p.copies.service import Copies
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.entities.options import DEFAULTS
 from barrel_p2p.entities.service import EntitiesService
-from barrel_p2p.maps.delivery import DRAIN_S
-from barrel_p2p.maps.service import MapsService
+from barrel_p2p.membership.joining.early_messages import EarlyMessages
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.node.readiness_log import ReadinessLog
 from barrel_p2p.node.ready_file import ReadyFile
@@ -86,15 +87,16 @@ class StopSteps:
                 Step("the wait for new workers", self._await_new_workers, at_least_s=0, whom=self._new_workers),
                 Step("its ready_file", self._remove_ready_file, at_least_s=0),
                 Step("its readiness", services[ReadinessLog].drain, at_least_s=0),
+                Step("its join", self._join_late, at_least_s=0),
                 # The functions of reminders may call entities, and a last host has no successor.
                 Step("running reminders", reminders.runner.finish, at_least_s=1),
                 Step("the hand-over of its entities", entities.drain, at_least_s=1, whom=entities.awaited),
                 Step("the delivery of reminders", reminders.drain, at_least_s=1),
-                Step("messages that wait for its join", services[Overlay].backlog.drain, at_least_s=0),
+                Step("messages that wait for its join", services[EarlyMessages].drain, at_least_s=0),
                 Step("published messages", services[PubSubService].drain, at_least_s=1),
                 Step("running calls", services[Withdrawal].drain, at_least_s=5 + extra_for_calls(kernel.options)),
                 Step("the casts of its pools", services[Withdrawal].finish_casts, at_least_s=1, spares_s=DRAIN_S),
-                Step("the delivery of its maps", services[MapsService].drain, at_least_s=1),
+                Step("the delivery of its writes", services[Copies].drain, at_least_s=1),
                 Step("its byte streams", streams._drain, at_least_s=1),
             ],
             Phase.BLOCKS: [Step("blocks of node.process()", blocks.stop, at_least_s=1)],
@@ -124,6 +126,13 @@ class StopSteps:
 
     def _new_workers(self) -> str:
         return "" if self._kernel.slot is None else self._kernel.slot.starting()
+
+    async def _join_late(self) -> None:
+        """A short program may end before its node has joined. It joins now, if it owes the cluster anything."""
+        early, copies = self._services[EarlyMessages], self._services[Copies]
+        copies.status.begin_stop()
+        if early or copies.owes_writes or copies.status.is_joining_by_use:
+            await copies.status.join_late()
 
     async def _remove_ready_file(self) -> None:
         if (ready_file := self._services.find(ReadyFile)) is not None:

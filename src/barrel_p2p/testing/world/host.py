@@ -10,7 +10,7 @@ from random import Random
 from typing import Any, Final
 
 from barrel_p2p.entities.hosts.initialization import Initialization
-from barrel_p2p.errors import BarrelError, ConfigError, FlushError
+from barrel_p2p.errors import BarrelError, ConfigError, FlushError, NotConnected
 from barrel_p2p.node.client import Visitor
 from barrel_p2p.node.node import Node
 from barrel_p2p.process.current import runtime_of
@@ -40,9 +40,11 @@ class Host:
         name: The name of its node.
         node: The node that runs, or that ran last.
         disk: Its files, and their faults.
+        loss: What the end of its last node has raised, because messages or writes may be lost.
     """
 
     node: Node
+    loss: BarrelError | None = None
 
     def __init__(
         self, name: str, links: Links, clocks: Clocks, rng: Random, new_loop: Callable[..., VirtualLoop]
@@ -91,6 +93,7 @@ class Host:
         self.node = (Node if fingerprint_in(self.name) is None else Visitor)(self.name, **self._options)
         rng = Random(self._rng.getrandbits(64))
         self.node._environment = self._environment = SimulatedEnvironment(self._links, self.disk, rng, self.wall_ms)
+        self.loss = None
         self.port.powered = True
         loop = self._loop = self._new_loop(self.name, self._rate, self._uptime)
         self._stopping, started = loop.create_future(), self._result()
@@ -111,7 +114,9 @@ class Host:
         except Exception as error:
             if not started.done():
                 started.set_exception(error)
-            elif not isinstance(error, FlushError):  # A client has logged it, and ``stop`` is like that of a node.
+            elif isinstance(error, FlushError | NotConnected):
+                self.loss = error
+            else:
                 loop.call_exception_handler({"message": "the program has crashed", "exception": error})
         if self._loop is loop:
             self.kill()

@@ -1,4 +1,4 @@
-"""How the copy of a map catches up with the cluster.
+"""How a copy catches up with the cluster. A program's own CRDT counts as a map here.
 
 Each node that has a map open, a *holder*, has a copy. No copy is the master, so a new copy has *caught up* only when it
 has merged each of the others. ``sources.py`` names the nodes that it must merge, its *sources*. A node that has stopped
@@ -36,11 +36,11 @@ from weakref import WeakSet
 
 from msgspec import Struct, field
 
+from barrel_p2p.copies.holders import HOLDERS, Holders, Name
+from barrel_p2p.copies.sources import Sources
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import NotConnected
-from barrel_p2p.maps.holders import HOLDERS, Holders, Name
-from barrel_p2p.maps.sources import Sources
-from barrel_p2p.membership.joining.service import JoiningService
+from barrel_p2p.membership.joining.status import JoinStatus
 from barrel_p2p.membership.pulling import pull
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.service import Overlay
@@ -54,6 +54,7 @@ from barrel_p2p.term.types import Atom
 log = logging.getLogger("barrel_p2p.maps")
 
 RETRY: Final = Backoff(0.25, 4.0)  # after all remaining holders have failed
+CATCH_UP_S: Final = 60.0  # A copy keeps a node that has joined from being ready for at most this time.
 REFUSED_RETRY_S: Final = 4.0  # Only an operator can end a refusal, so there is no hurry.
 
 
@@ -80,7 +81,7 @@ class Syncing:
     """Lets the copies of one node catch up with their sources.
 
     Attributes:
-        news: Wakes the waits. Its owner sets it when records of peers, neighbours or maps have changed.
+        news: Wakes the waits. It is set when the join, the records of peers, the neighbours or the copies change.
         caught_up_with_peers: The copies that have caught up, and not just because their node was alone.
     """
 
@@ -90,7 +91,7 @@ class Syncing:
         overlay: Overlay,
         replication: Replication,
         membership: Membership,
-        joining: JoiningService,
+        status: JoinStatus,
         holders: Holders,
     ) -> None:
         self._kernel = kernel
@@ -98,11 +99,14 @@ class Syncing:
         self._replication = replication
         self._membership = membership
         self._table = membership.table
-        self._joining = joining
+        self.status: Final = status
         self._holders = holders
         self.sources: Final = Sources(kernel.name, overlay, membership.table, holders)
         self.news = asyncio.Event()
         self.caught_up_with_peers: WeakSet[ReplicaDriver] = WeakSet()
+        membership.watch(lambda _: self.news.set())
+        overlay.listen(lambda _: self.news.set())
+        status.watch(self.news.set)
 
     # --- catching up --------------------------------------------------------------------------------------------------
 
@@ -139,7 +143,7 @@ class Syncing:
         half_copied = progress.replica.machine.incomplete_from
         if half_copied is not None and not missing:
             return self._step_after_broken_copy(progress, half_copied)
-        if not self.has_joined:
+        if self.status.is_looking:
             return _Step.JOIN, []
         return self._step_towards(progress, missing)
 
@@ -244,22 +248,16 @@ class Syncing:
 
     # --- this node ----------------------------------------------------------------------------------------------------
 
-    @property
-    def has_joined(self) -> bool:
-        """A client is ready without its cluster, so it must have a neighbour too."""
-        needs_neighbour = self._kernel.is_client and self._kernel.options.contact_nodes
-        return self._joining.ready and bool(self._overlay.linked or not needs_neighbour)
-
-    def is_alone(self, name: Atom) -> bool:
+    def is_alone(self, name: Name) -> bool:
         """Whether this node looks for nobody, is connected with nobody, and knows no other copy of a map."""
         knows_copies = self.sources.of(name) or self._holders.of(name) or self._holders.lost(name)
-        return self.has_joined and not self._kernel.channels and not knows_copies
+        return not self.status.is_looking and not self._kernel.channels and not knows_copies
 
     # --- one member, for a flush or a command -------------------------------------------------------------------------
 
     async def learn_holders(self, name: Atom, replica: ReplicaDriver) -> None:
         """Wait until ``sources.members`` can be trusted, or the replica is closed."""
-        await wait_until(lambda: self.has_joined or replica.is_closed, self.news)
+        await wait_until(lambda: not self.status.is_looking or replica.is_closed, self.news)
         await self._replication.filled(HOLDERS)
         if not self._holders.of(name):
             await self.await_leases(name)

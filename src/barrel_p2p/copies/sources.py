@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from barrel_p2p.maps.holders import Holders
+from barrel_p2p.copies.holders import Holders, Name
 from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.term.types import Atom
@@ -31,7 +31,7 @@ class Sources:
         self._table = table
         self._holders = holders
 
-    def of(self, name: Atom) -> list[Atom]:
+    def of(self, name: Name) -> list[Atom]:
         """The listed holders come first."""
         holders = self.remaining_holders(name)
         listed = self._members_among(holders) or holders
@@ -44,7 +44,7 @@ class Sources:
         members = self._members_among(self.of(name))
         return sorted(members, key=lambda node: (node not in holders, not self.is_near(node)))
 
-    def remaining_holders(self, name: Atom) -> list[Atom]:
+    def remaining_holders(self, name: Name) -> list[Atom]:
         """The listed holders that aren't gone."""
         listed = self._holders.of(name)
         return [node for node in listed if self._table[node].may_have_wrong_address or not self._is_gone(node)]

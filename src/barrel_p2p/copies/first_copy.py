@@ -11,12 +11,14 @@ import logging
 from collections.abc import Iterator, Sequence
 from contextvars import Context
 
+from barrel_p2p.copies.syncing import CATCH_UP_S
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService, ServiceContext
-from barrel_p2p.maps.service import CATCH_UP_S
+from barrel_p2p.membership.joining.early_messages import EarlyMessages
 from barrel_p2p.membership.joining.machine import MAX_DIALS
 from barrel_p2p.membership.joining.service import JoiningService
+from barrel_p2p.membership.joining.status import JoinState
 from barrel_p2p.membership.owned_map import OwnedMap
 from barrel_p2p.membership.path_checks import PROBE_S
 from barrel_p2p.membership.peer import PeerChanged
@@ -45,6 +47,7 @@ class FirstCopy(PeerListener, NodeService):
         replication: Replication,
         membership: Membership,
         joining: JoiningService,
+        early: EarlyMessages,
         tables: Sequence[Table],
     ) -> None:
         self._context = context
@@ -52,6 +55,8 @@ class FirstCopy(PeerListener, NodeService):
         self._replication = replication
         self._membership = membership
         self._joining = joining
+        self._early = early
+        self._was_joining = joining.status.state is JoinState.JOINING
         self._tables = tables
         # An entry stays until the node is neither alive nor connected.
         self._started_by: dict[Atom, float] = {}  # of the living Python nodes that this node has met
@@ -61,7 +66,7 @@ class FirstCopy(PeerListener, NodeService):
         self._delays_readiness = False
         context.listen(self)
         membership.watch(self._peer_changed)
-        joining.on_ready.append(self._joined)
+        joining.status.watch(self._status_changed)
 
     def is_ready(self) -> bool:
         return not self._delays_readiness
@@ -99,8 +104,14 @@ class FirstCopy(PeerListener, NodeService):
         if not (change.after.is_alive or change.after.is_connected):
             self._started_by.pop(change.node, None)
 
-    def _joined(self) -> None:
-        self._delays_readiness = self.is_pending()
+    def _status_changed(self) -> None:
+        """The start of a client with contacts waits for these tables by itself."""
+        was_joining, self._was_joining = self._was_joining, self._joining.status.state is JoinState.JOINING
+        is_client = self._context.is_client
+        if was_joining and not self._was_joining and not (is_client and self._context.options.contact_nodes):
+            self._delays_readiness = self.is_pending() and not is_client
+            if self._copying is not None:
+                self._early.wait_for(self._copying)
         self._context.runtime.may_be_ready.set()
 
     def _finished(self, _: asyncio.Task[None]) -> None:

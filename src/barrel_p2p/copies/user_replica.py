@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Sequence
-from typing import Any, Final, Generic, Protocol, TypeVar
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Any, Final, Generic, TypeVar
 
+from barrel_p2p.copies.holders import number_of_type
+from barrel_p2p.copies.service import Copies
+from barrel_p2p.copies.sharing import Copy, Storage
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, EncodeError
 from barrel_p2p.process.installers import Installers
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.replication.crdt import Applied, Replicated
-from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.service import Replication, check_anti_entropy, check_name
 from barrel_p2p.replication.wire import AROUND_DELTA
 from barrel_p2p.support.shown import Shown
@@ -25,14 +28,6 @@ Notify = Callable[[Sequence[Any]], object]
 StateT = TypeVar("StateT", bound=Replicated)
 
 
-class Copies(Protocol):
-    """Finds the other copies of a replica, and hands its writes over at a stop. The service of maps does that."""
-
-    def share_type(self, name: Atom, replica: ReplicaDriver) -> None: ...
-
-    def unshare_type(self, name: Atom) -> None: ...
-
-
 class UserReplicas:
     """The open replicas of a program on one node."""
 
@@ -44,21 +39,23 @@ class UserReplicas:
         self._installers = Installers()
 
     def open(self, name: str, state: StateT, notify: Notify | None, anti_entropy_ms: int) -> Replica[StateT]:
-        check_name("replica", name, PREFIX)
+        number = number_of_type(check_name("replica", name, PREFIX))
         if self._installers.has_ended(name):
             self._open[name]._continue_with(state, notify, anti_entropy_ms)
         else:
-            self._open[name] = Replica(self._context, self._replication, self, name, state, notify, anti_entropy_ms)
+            check_anti_entropy(anti_entropy_ms)
+            undelivered = self._copies.delivery.take_back(number)
+            opened = Replica(self._context, self._replication, self._close, name, state, notify, anti_entropy_ms)
+            self._open[name] = opened
+            self._copies.open(number, opened._as_copy())
+            opened._inherit(undelivered)
         self._installers.note(name)
         return self._open[name]
 
-    def share_type(self, name: Atom, replica: ReplicaDriver) -> None:
-        self._copies.share_type(name, replica)
-
-    def unshare_type(self, name: Atom) -> None:
+    def _close(self, name: Atom) -> None:
         del self._open[name]
         self._installers.forget(name)
-        self._copies.unshare_type(name)
+        self._copies.close(number_of_type(name))
 
 
 @loop_only("_context.runtime")
@@ -76,7 +73,7 @@ class Replica(Generic[StateT]):
         self,
         context: ServiceContext,
         replication: Replication,
-        copies: Copies,
+        on_close: Callable[[Atom], None],
         name: str,
         state: StateT,
         notify: Notify | None,
@@ -84,7 +81,6 @@ class Replica(Generic[StateT]):
     ) -> None:
         self.name = check_name("replica", name, PREFIX)
         """The name under which all nodes replicate this state."""
-        check_anti_entropy(anti_entropy_ms)
         self.state = state
         """This node's copy. Read it directly, and change it only through ``write``."""
         self._replication = replication
@@ -102,8 +98,7 @@ class Replica(Generic[StateT]):
             anti_entropy_s=anti_entropy_ms / 1000,
             has_holders=True,
         )
-        self._copies = copies
-        copies.share_type(self.name, self._replica)
+        self._on_close = on_close
         self._closed = False
 
     def write(self, operation: Any) -> None:
@@ -127,11 +122,23 @@ class Replica(Generic[StateT]):
         return {} if self._closed else dict(self._replica.machine.refused)
 
     def close(self) -> None:
-        """Stop replicating here. The state stays as it is, and other nodes go on."""
+        """Stop replicating here. The state stays as it is, and other nodes go on. They still get its last writes."""
         if not self._closed:
             self._closed = True
-            self._replication.close(self._tag)
-            self._copies.unshare_type(self.name)
+            self._notify = None
+            self._guarded.freeze(keeps_state=self._replica.machine.unconfirmed is not None)
+            self._on_close(self.name)
+
+    def _as_copy(self) -> Copy:
+        """The program may save the state itself."""
+        end = partial(self._replication.close, self._tag)
+        return Copy(self._replica, "replica", self.name, Storage.UNKNOWN, end, lambda _: self._guarded.last_state)
+
+    def _inherit(self, deltas: Iterable[Any]) -> None:
+        """Take over the undelivered writes of an earlier opening."""
+        for delta in deltas:
+            self._replica.learn(delta)
+            self._replica.machine.note_write()
 
     def _continue_with(self, state: StateT, notify: Notify | None, anti_entropy_ms: int) -> None:
         """Merge the present state into a new one, because no other node may have its writes yet."""
@@ -161,6 +168,8 @@ class _Guarded:
         self._context = context
         self._encode = context.options.codec(exact_empty_str=True, around=AROUND_DELTA).encode
         self._logged = False
+        self._is_frozen = False
+        self.last_state: list[Any] = []  # of a closed replica, as deltas
         self.guard(state)
 
     def guard(self, state: Replicated) -> None:
@@ -168,6 +177,22 @@ class _Guarded:
         self.snapshot = state.snapshot
         self.tidy = state.tidy
         self.comparable = state.comparable
+
+    def freeze(self, *, keeps_state: bool) -> None:
+        """Let go of the program's object, which it may change after a close. A snapshot is delivered in its place."""
+        self._is_frozen = True
+        if keeps_state:
+            wall_ms = self._context.wall_ms()
+            try:
+                self.last_state = [self.copy(delta) for delta in self._state.snapshot(wall_ms, python=True)]
+            except Exception:
+                log.exception("%s: its snapshot has raised, so other nodes may lack its last writes", self._name)
+        self.snapshot = self._last_snapshot
+        self.tidy = lambda wall_ms: Applied()
+        self.comparable = lambda: None
+
+    def _last_snapshot(self, wall_ms: int, *, python: bool) -> Iterator[Any]:
+        return iter(self.last_state)
 
     def write(self, operation: Any, wall_ms: int) -> Applied:
         applied = self._state.write(operation, wall_ms)
@@ -191,6 +216,8 @@ class _Guarded:
         return self._try(self._state.merge_custom, term, wall_ms)
 
     def _try(self, merge: Callable[[Any, int], Applied], term: Any, wall_ms: int) -> Applied:
+        if self._is_frozen:
+            return Applied()
         try:
             return merge(term, wall_ms)
         except Exception as error:

@@ -18,11 +18,14 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
+from msgspec import Struct
+
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.owned_map import EntryChanged
 from barrel_p2p.membership.peer import State
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication.expiry import MAX_TTL_MS
 from barrel_p2p.replication.map_state import MapFull, Put, Remove
 from barrel_p2p.term.keys import key_hash
@@ -31,16 +34,28 @@ from barrel_p2p.term.types import Atom
 HOLDERS: Final = Atom(Feature.HOLDERS.value)  # the replicated instance
 COUNT: Final = 0
 
-Name = Atom | int
+
+class Everywhere(Struct, frozen=True):
+    """The name of a state that every member has. The table doesn't list it, so it costs no message."""
+
+    label: str
+
+
+Name = Atom | int | Everywhere
 
 
 class Holders:
     """The table as one node knows it. ``notify`` hears of each entry that comes or goes."""
 
     def __init__(
-        self, context: ServiceContext, membership: Membership, notify: Callable[[Sequence[EntryChanged]], None]
+        self,
+        context: ServiceContext,
+        overlay: Overlay,
+        membership: Membership,
+        notify: Callable[[Sequence[EntryChanged]], None],
     ) -> None:
         self._context = context
+        self._overlay = overlay
         self._table = membership.table
         self._entries, self._replica = membership.open_table(
             HOLDERS,
@@ -78,6 +93,9 @@ class Holders:
 
     def of(self, name: Name) -> list[Atom]:
         """The other living nodes that are known to have a map open."""
+        if isinstance(name, Everywhere):  # A new neighbour is known before its lease.
+            members = dict.fromkeys([*self._overlay.active, *self._table.members()])
+            return [node for node in members if node != self._context.name]
         return [entry.key[1] for entry in self._entries.shown(name) if entry.node != self._context.name]
 
     def has_open(self, node: Atom, name: Name) -> bool:
@@ -96,6 +114,8 @@ class Holders:
 
     def lost(self, name: Name) -> list[Atom]:
         """The members that had a map open when they died or were cut off."""
+        if isinstance(name, Everywhere):
+            return []
         dead = [node for node in self._entries.hidden_nodes() if name in self._entries.of_node(node)]
         return [node for node in dead if not self._table[node].is_client and self._table[node].state is not State.ENDED]
 

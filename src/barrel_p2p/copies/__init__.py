@@ -1,0 +1,19 @@
+"""The beginning and the end of a *copy*: one node's replica of a map, of a program's CRDT, or of a shared table.
+
+No copy is the master, and any of them may end. So each feature with replicated state needs the same two rules:
+
+1. A new copy has *caught up* when it has merged what the other copies have. Until then, a missing entry is unknown,
+   and not absent.
+2. A copy ends only after another node has its writes. If that fails, the program gets an error, or else a warning.
+
+Both wait for the node's join, which ``membership/joining/status.py`` reports.
+
+=================  ===================================================================================================
+``service``        opens and ends the copies of a node. Features begin here.
+``holders``        is the table of the nodes that have each copy. ``sharing`` keeps this node's rows.
+``sources``        chooses the nodes that a new copy must merge, and ``syncing`` merges them.
+``first_copy``     does that for services and groups, whose entries end with their owner, and so need no delivery.
+``delivery``       keeps an ended copy until ``hand_over`` has found a node that takes its writes.
+``user_replica``   is the public class for a program's own CRDT.
+=================  ===================================================================================================
+"""
