@@ -40,6 +40,7 @@ BREAKS = (
     Break("a client that has only connected"),
     Break("a cast to a service or a pool without an instance"),
     Break("`flush` of a persistent map on a lone member"),
+    Break("root with another account's `HOME`"),
     # Values and maps
     Break(
         "an object that isn't frozen",
@@ -75,6 +76,12 @@ BREAKS = (
     Break("a client without contacts or connections"),
     Break("a `Node` that never reaches its contacts"),
     Break("`stop()` or `close()` of a client"),
+    # Secrets and keys
+    Break("a relative `XDG_DATA_HOME`"),
+    Break(
+        "`barrel keys export NODE`",
+        tests=("cluster/cli/test_strict_setup.py::test_an_operator_exports_one_key_and_is_warned_of_the_others",),
+    ),
 )
 
 #: The differences of the API that a row allows.
