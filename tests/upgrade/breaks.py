@@ -41,6 +41,7 @@ BREAKS = (
     Break("a cast to a service or a pool without an instance"),
     Break("`flush` of a persistent map on a lone member"),
     Break("root with another account's `HOME`"),
+    Break("a filter on the log's"),
     # Values and maps
     Break(
         "an object that isn't frozen",
