@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from contextvars import Context
 
 from barrel_p2p.copies.syncing import CATCH_UP_S
@@ -87,7 +88,9 @@ class FirstCopy(PeerListener, NodeService):
         if self._asking is None and self._replication.mixed and (self._has_met_erlang_first or not self._sources()):
             self._asking = start_task(self._ask_members(), context=Context())
         if self._asking is not None:
-            await asyncio.wait([self._asking], timeout=CATCH_UP_S)
+            with suppress(TimeoutError):
+                async with self._context.timeout(CATCH_UP_S):
+                    await asyncio.wait([self._asking])
             await self._shown()
 
     async def stop(self) -> None:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from _thread import get_ident
 from collections.abc import Awaitable, Hashable, Sequence
 from contextvars import Context
 from functools import partial
-from threading import get_ident
 from typing import Any
 
 from barrel_p2p.distribution.context import NodeService

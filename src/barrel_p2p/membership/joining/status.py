@@ -26,11 +26,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from _thread import get_ident
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context
 from enum import Enum, auto
-from threading import get_ident
 from typing import Final
 
 from barrel_p2p.distribution.channel import Channel
