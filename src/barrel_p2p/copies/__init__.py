@@ -1,12 +1,15 @@
-"""The beginning and the end of a *copy*: one node's replica of a map, of a program's CRDT, or of a shared table.
+"""The beginning and the end of a *copy*: one node's replica of a map, of a program's CRDT, or of a table of the
+library, such as the reminders.
 
 No copy is the master, and any of them may end. So each feature with replicated state needs the same two rules:
 
 1. A new copy has *caught up* when it has merged what the other copies have. Until then, a missing entry is unknown,
    and not absent.
-2. A copy ends only after another node has its writes. If that fails, the program gets an error, or else a warning.
+2. A copy ends only after another node has its writes. ``delivery`` says who hears of it if that fails.
 
-Both wait for the node's join, which ``membership/joining/status.py`` reports.
+Both wait for the node's join, which ``membership/joining/status.py`` reports. A feature describes its replica with a
+``sharing.Copy``, and gives that to ``Copies.open``. ``user_replica.py`` is the shortest example. A copy that only some
+nodes have is listed under its name. One that every member has needs no list, and has an ``Everywhere`` as its name.
 
 =================  ===================================================================================================
 ``service``        opens and ends the copies of a node. Features begin here.

@@ -2,6 +2,13 @@
 
 ``close`` can't wait. So the copy is closed for the program at once, and its replica *lingers* until the delivery has
 ended. A copy that is opened again meanwhile needs the replica's name. It ends the delivery, and inherits the writes.
+
+A delivery that fails logs a warning. The end of the program also raises an error if the writes exist nowhere else:
+
+- ``FlushError`` in a client, whose files end with it. For a map it wants a member's *receipt*, as ``flush`` does.
+- ``NotConnected`` in a member that has never found its cluster, unless its file has the writes, or it may be the first.
+
+Any other member keeps the writes in its file, or was a part of its cluster, where a state ends with its last copy.
 """
 
 from __future__ import annotations
@@ -53,7 +60,8 @@ class Delivery:
 
     def linger(self, name: Name, copy: Copy) -> None:
         """End the replica of a closed copy when another node has its writes."""
-        if not (self._status.is_looking or self._context.is_client):  # If no other member has it, it is meant to end.
+        if not (self._status.is_looking or self._context.is_client):
+            # A member that closes the last copy ends the state on purpose, so a lack of other holders is no loss.
             copy = replace(copy, storage=Storage.UNKNOWN)
         since = copy.replica.machine.unconfirmed
         task = start_task(self._linger(name, copy), self._context.runtime.loop, context=Context())
@@ -96,12 +104,12 @@ class Delivery:
     async def deliver(self, name: Name, copy: Copy, seconds: float, occasion: str) -> None:
         receipts = copy.receipts if copy.receipts is not None and copy.receipts.are_missing else None
         loss = None if receipts is None else FlushError(f"no member has confirmed the writes to the {copy} in time")
-        why: str | None = "its time is up"
+        why: str | None = f"no other copy has confirmed them within {seconds:g} s"
         try:
             with suppress(TimeoutError):
                 async with self._context.timeout(seconds):
                     why = await self._hand_over.run(name, copy)
-            if receipts is not None:  # A hand-over doesn't learn of refusals, and takes another client for enough.
+            if receipts is not None:  # The taker may have been another client, or may have refused the writes.
                 await receipts.await_last(seconds if why is None else STOP_PATIENCE_S)
                 loss = None
         except FlushError as error:
@@ -123,6 +131,6 @@ class Delivery:
             self._loss = FlushError(f"this client ends, and its writes may be lost: {loss}", loss.reason)
         elif why is not None and self._context.is_client and copy.receipts is None and copy.storage is not Storage.FILE:
             self._loss = FlushError(f"this client ends, and its writes to the {copy} may be lost, because {why}")
-        elif why == NOT_JOINED and copy.storage is not Storage.FILE and not self._context.is_client:
-            text = f"{node} has not joined its cluster, so no other node has its writes to the {copy}"
+        elif why == NOT_JOINED and not (copy.storage is Storage.FILE or self._status.may_be_first):
+            text = f"no other node has the writes of {node} to the {copy}, because {self._status.why_looking()}"
             self._loss = NotConnected(f"{text}. Check contact_nodes")

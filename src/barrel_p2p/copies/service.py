@@ -40,7 +40,8 @@ class Copies(NodeService):
         if copy is None:  # The node has stopped.
             return
         is_whole_cluster = self.syncing.is_alone(name) and not self._is_client
-        if delivers and not is_whole_cluster and (copy.owes_writes or copy.replica.machine.receivers):
+        is_being_pulled = bool(copy.replica.machine.receivers)
+        if delivers and not is_whole_cluster and (copy.owes_writes or is_being_pulled):
             self.delivery.linger(name, copy)
         else:
             copy.end()

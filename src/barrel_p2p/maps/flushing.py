@@ -167,7 +167,7 @@ class Flushing:
         """Remove the buckets that a member confirms. Some stay if the program has replaced a refused write."""
         delay = 0.0
         while not self._replica.is_closed:
-            self._obstacle = "this node has not joined its cluster"
+            self._obstacle = self._syncing.status.why_looking()
             await self._syncing.learn_holders(self._name, self._replica)
             if self._own_file is not None and self._is_only_member():
                 return await self._confirm_by_own_file(self._own_file, pending)
@@ -197,6 +197,8 @@ class Flushing:
                     text = f"no member has confirmed the writes to the map {self._name}: {disk_failure}"
                     raise FlushError(text, "refused")
             if not (silent or self._replica.is_closed):
+                if self._syncing.status.is_adrift:
+                    raise FlushError(str(self._syncing.status.no_cluster("no member has its writes")), "no_holder")
                 raise FlushError(f"no other living member has the map {self._name} open", "no_holder")
             delay = RETRY.after(delay)
             await self._syncing.wait_for_change(self._name, self._replica, delay)

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from barrel_p2p import NotConnected, cast, via
+from barrel_p2p import NotConnected, NotSynced, cast, via
 from guarantees.lifetime.effects import POOL, Recorder
 from harness.logs import warnings_of
 from harness.replication.orders import opener, orders, write_and_flush
@@ -144,6 +144,25 @@ async def test_a_member_that_knows_of_another_one_does_not_confirm_alone(world, 
         absent.kill()
         await world.until(lambda: absent.name not in host.node.members())
     assert await write_and_flush(host, {"tea": 3}) in ("no_holder", "timeout")
+
+
+@story
+async def test_the_first_node_of_a_cluster_may_end_before_its_other_contacts_start(world):
+    first, absent = world.host("first"), world.host("absent")
+    await first.start(lambda node: node.maps.open("orders").update(tea=3), contact_nodes=[first.name, absent.name])
+    await first.stop()
+    assert first.loss is None
+
+
+@story
+async def test_errors_before_the_join_name_the_contact(world):
+    absent = world.host("absent")
+    host = await world.start("job", lambda node: node.maps.open("orders").update(tea=3), contact_nodes=[absent.name])
+    await host.run(host.node.maps.aopen, "orders")
+    with pytest.raises(NotSynced, match=absent.name):
+        await host.run(orders(host).setdefault, "jam", 1)
+    await host.stop()
+    assert absent.name in str(host.loss)
 
 
 # --- catching up ------------------------------------------------------------------------------------------------------

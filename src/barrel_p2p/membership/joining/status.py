@@ -12,14 +12,27 @@ state           a send                  a write                     a lock
 ``JOINING``     It is kept for ten      It stays in the copy, and   It waits until the node knows a member.
                 seconds.                spreads after the join.
 ``JOINED``      It leaves at once.      It spreads at once.         The members are asked.
-``ISOLATED``    It reaches only known   As in ``JOINING``.          It waits for a member.
-                receivers.
+``ISOLATED``    It waits for the        As in ``JOINING``.          It waits for a member.
+                receivers that it
+                knew when it was cut
+                off.
 ``LEFT``        It stays on this node.  It stays in the copy.       The connected members are asked.
 ==============  ======================  ==========================  ================================================
 
-A node with contacts begins as ``JOINING``, and any other as ``STANDALONE``. A client that has only connected to a
-member begins to join at its first use of the cluster. Only a client can be ``ISOLATED``: a member that loses all others
-stays ``JOINED``, because the last survivor must go on with its work.
+A node with contacts begins as ``JOINING``, and any other as ``STANDALONE``. A member that is one of its own contacts
+may be the first of its cluster, so it becomes ``STANDALONE`` if no other contact runs. A client that has only connected
+to a member begins to join at its first use of the cluster. Only a client can be ``ISOLATED``: a member that loses all
+others stays ``JOINED``, because the last survivor must go on with its work.
+
+A feature calls one of these when its program needs the cluster:
+
+==============================  ======================================================================================
+``use``                         if the operation also makes sense alone. It lets such a client begin its join.
+``require``                     if it doesn't. It raises for a client that has nobody to join through.
+``use_and_wait`` and            in a coroutine, which then also waits for that join.
+``require_and_wait``
+``settled``                     before it takes a missing name or lock for absent. It waits while the node looks.
+==============================  ======================================================================================
 """
 
 from __future__ import annotations
@@ -69,8 +82,9 @@ class JoinStatus(PeerListener):
         join: Joins a cluster through a connected member.
 
     Attributes:
-        is_attached: Whether the node may grant a lock. That needs less than ``JOINED``, because one member is enough.
-            A connected Erlang node counts as one, because stock Erlang has no membership. A member stays attached.
+        is_attached: Whether the node knows a member, or has found that there is none. It may grant locks from then
+            on, even while it is still ``JOINING`` its other contacts. A connected Erlang node counts as a member,
+            because stock Erlang has no membership. A member stays attached.
         has_contacts: Whether ``contact_nodes`` names another node.
         has_had_neighbour: Whether any node has been its neighbour in this run.
         isolations: How often this client has lost its last neighbour.
@@ -136,6 +150,18 @@ class JoinStatus(PeerListener):
     def reaches_member(self) -> bool:
         """Whether a neighbour is a member, or passes messages on to one."""
         return any(self._table.has_other_members or not self._table[peer].is_client for peer in self._overlay.linked)
+
+    @property
+    def may_be_first(self) -> bool:
+        """Whether the node is one of its own contacts, and so may begin its cluster."""
+        return self._kernel.name in self._kernel.options.contact_nodes
+
+    def why_looking(self) -> str:
+        """For an error of a node that ``is_looking``."""
+        if self.state is JoinState.ISOLATED:
+            return "this client has lost its cluster"
+        failures = "" if self._overlay.linked else f": {self._overlay.failures()}"
+        return f"this node has not joined its cluster{failures}"
 
     def connected_members(self) -> list[Atom]:
         channels = filter(keeps_locks, self._kernel.channels.values())
