@@ -82,8 +82,8 @@ class Thumbnails(GenServer):
         await asyncio.sleep(random.uniform(0.02, 0.04))
 
 
-async def offer_thumbnails() -> None:
-    await Thumbnails.start(name=THUMBNAILS)
+async def offer_thumbnails(has_gpu: bool) -> None:
+    await Thumbnails.start(name=via("pool", "thumbnails", meta={"gpu": has_gpu}))
 
 
 class Cart(Entity):
@@ -125,6 +125,21 @@ class Account(Entity):
 
     async def handle_reminder(self, name: str) -> None:
         raise ConnectionError("the mail server is down")
+
+
+class Export(Entity):
+    """Its jobs come faster than they finish."""
+
+    kind = "export"
+    concurrent_reminders = True
+    max_running_reminders = 2
+
+    @method
+    async def submit(self) -> None:
+        await self.remind_after("run", 0)
+
+    async def handle_reminder(self, name: str) -> None:
+        await asyncio.sleep(random.uniform(1, 3))
 
 
 class Room(Entity):
@@ -176,7 +191,7 @@ async def photograph(node: Node) -> None:
 
 
 async def barrel(home: str, *words: str) -> None:
-    environment = {**os.environ, "BARREL_CLUSTER_SECRET": SECRET, "COLUMNS": "90", "XDG_DATA_HOME": home}
+    environment = {**os.environ, "BARREL_CLUSTER_SECRET": SECRET, "COLUMNS": "100", "XDG_DATA_HOME": home}
     command = await asyncio.create_subprocess_exec(sys.executable, "-m", "barrel_p2p.cli", *words, env=environment)
     assert await command.wait() == 0, words
 
@@ -206,9 +221,9 @@ async def main() -> None:
             spawn(ask, counter, node=nodes[number - 1])
             prices[node.name] = number
             if number in (2, 6, 7):
-                spawn(offer_thumbnails, node=node)
+                spawn(offer_thumbnails, number == 2, node=node)
             if number in (1, 3, 5):
-                for kind in (Cart, Account, Room):
+                for kind in (Cart, Account, Export, Room):
                     node.entities.register(kind)
                 node.reminders.every("report", lambda: None, cron="0 3 * * *", timezone="Europe/Berlin")
         await asyncio.sleep(5)  # The hosts find each other.
@@ -218,6 +233,7 @@ async def main() -> None:
             (lambda: Cart.ref(customer()).add("tea"), 0.02, 31),
             (lambda: Account.ref(customer()).balance(), 0.02, 47),
             (lambda: Room.ref(random.choice(("lobby", "lobby", "help"))).say(), 0.01, 19),
+            (lambda: Export.ref(secrets.token_hex(4)).submit(), 0.2, 37),
             (lambda: Account.ref("customer-4711").bill(), 1),
             (lambda: Account.ref("customer-2048").transfer(), 10),
         ):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import accumulate, chain
 from typing import Final
 from xml.sax.saxutils import escape
@@ -47,7 +47,8 @@ class View(Struct, frozen=True):
         snapshot, earlier = now.seen[self.target], before.seen.get(self.target, {})
         trends = trends or {}
         work = {
-            health.KINDS: [(*row, _plot(trends.get(row[0], ()))) for row in health.kinds(now, trends)],
+            health.KINDS: _with_plots(health.kinds(now, trends), trends, lambda load: load.calls),
+            health.REMINDERS: _with_plots(health.reminders(now, trends), trends, lambda load: load.backlog.due),
             health.KEYS: health.busiest(now),
             services.SERVICES: services.rows(now, before),
         }
@@ -170,10 +171,14 @@ def _columns(text: str) -> int:
     return sum(2 if unicodedata.east_asian_width(letter) in "WF" else 1 for letter in spacing)
 
 
-def _plot(loads: tuple[Load, ...]) -> str:
-    rates = [load.calls for load in loads[-PLOT:]]
-    top = max(rates, default=0.0) or 1.0
-    return "".join(BARS[round(rate / top * (len(BARS) - 1))] for rate in rates)
+def _with_plots(rows: list[Row], trends: Trends, value: Callable[[Load], float]) -> list[Row]:
+    """Each row begins with its kind."""
+    return [(*row, _plot([value(load) for load in trends.get(row[0], ())[-PLOT:]])) for row in rows]
+
+
+def _plot(values: list[float]) -> str:
+    top = max(values, default=0.0) or 1.0
+    return "".join(BARS[round(value / top * (len(BARS) - 1))] for value in values)
 
 
 # --- the picture ------------------------------------------------------------------------------------------------------

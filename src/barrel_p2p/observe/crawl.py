@@ -194,7 +194,7 @@ _PROBLEM: Final = {
 }  # fmt: skip
 _WORK: Final = {
     "kind": Atom, "calls": int, "errors": int, "seconds": _NUMBER, "buckets": _ListOf(int, MAX_BUCKETS),
-    "rejected": int, "busiest": _ListOf((_TEXT, _NUMBER), MAX_KEYS),
+    "rejected": int, "busiest": _ListOf((_TEXT, _NUMBER), MAX_KEYS), "reminders": _Optional((int, int, _NUMBER)),
 }  # fmt: skip
 _INSTANCE: Final = {
     "name": _TEXT, "calls": int, "errors": int, "rejected": int, "seconds": _NUMBER,

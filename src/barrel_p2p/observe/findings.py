@@ -12,6 +12,7 @@ from msgspec import Struct, structs
 
 from barrel_p2p.cluster.reminders.kinds import SCHEDULE
 from barrel_p2p.cluster.reminders.service import RemindersService
+from barrel_p2p.entities.hosting.driver import HostDriver
 from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.membership.peer import PathState
 from barrel_p2p.membership.service import Membership
@@ -41,7 +42,8 @@ OVER: Final = "no longer retried: "  # It has succeeded since, or has given up.
 URGENCY: Final = (
     "no answer", "vanished", "dead", "silent", "failed", "missing", "no host", "unreachable", "disk fails", "damaged",
     "unready", "stuck", "crashing", "restarting", "calls fail", "rejected", "reminder fails", "schedule fails",
-    "overloaded", "blocking", "behind", "slow loop", "long mailbox", "busy link", "bad data", "reminder late",
+    "backlog", "overloaded", "blocking", "behind", "slow loop", "long mailbox", "busy link", "bad data",
+    "reminder late",
 )  # fmt: skip
 
 
@@ -201,9 +203,16 @@ async def work_of(node: Node, metrics: Mapping[str, Metric], kinds: list[str], p
             Atom("seconds"): float(sum(each.total for each in some)),
             Atom("buckets"): [sum(each.buckets[at] for each in some) for at in range(len(CALL_DURATION.bounds) + 1)],
             Atom("busiest"): [(_key_text(key.term), rate) for key, rate in busiest.get(kind, ())],
+            Atom("reminders"): _backlog_of(hosts[kind]) if kind in hosts else (0, 0, 0.0),
         }
         for kind, some in durations.items()
     ]
+
+
+def _backlog_of(host: HostDriver) -> tuple[int, int, float]:
+    """The running reminders, the due ones that wait, and the age of the oldest."""
+    backlog = host.alarms.backlog()
+    return len(host.reminders.running()), backlog.due, backlog.oldest_s
 
 
 def services_of(node: Node) -> list[dict[Atom, Any]]:

@@ -21,11 +21,13 @@ from barrel_p2p.term.types import Atom
 LATE_MS: Final = 50.0  # a delay of the event loop that deserves a warning; a calm one is below 5 ms
 LONG: Final = 1_000  # messages in a mailbox that do
 QUIET_S: Final = 10.0  # The age from which a problem is shown with the time of its last occurrence.
+BACKLOG_S: Final = 300.0  # The wait of a due reminder that is a problem. A failover or a burst takes less.
 POINTS: Final = 60  # of a plot: two minutes
 BUSIEST: Final = 5  # keys of the cluster
 
 PROBLEMS: Final = ("PROBLEM", "WHERE", "METHOD", "NODE", "AGE", "TIMES", "DETAIL")
 KINDS: Final = ("ENTITIES", "RUNNING", "CALLS/S", "ERRORS/S", "REJECTED/S", "MEAN MS", "P99 MS", "CALLS OVER TIME")
+REMINDERS: Final = ("REMINDERS OF", "RUNNING", "DUE", "OLDEST", "DUE OVER TIME")
 KEYS: Final = ("BUSIEST KEYS", "NODE", "MSG/S")
 
 _LOST_NODES: Final = ("silent", "dead", "failed")  # Their subject is a node.
@@ -55,7 +57,7 @@ class Verdict(Struct, frozen=True):
 def problems(now: Cluster, before: Cluster | None = None) -> list[Row]:
     """The rows of ``PROBLEMS``. With ``before``, each error that has been counted since then has a row."""
     reported = list(_of_nodes(now))
-    findings = [*_of_hosts(now), *_merged(reported)]
+    findings = [*_of_hosts(now), *_of_backlogs(now), *_merged(reported)]
     if before is not None:
         findings += _of_counts(now, before, reported)
     return [_row(finding) for finding in ranked(_without_consequences(findings))]
@@ -98,6 +100,14 @@ def _of_hosts(now: Cluster) -> Iterator[Finding]:
         if what == "missing" and host in long_dead:
             detail += _IF_GONE
         yield Finding(what, host, detail, subject=f"{_HOST_OF}{', '.join(some)}")
+
+
+def _of_backlogs(now: Cluster) -> Iterator[Finding]:
+    for kind, backlog in backlogs(now).items():
+        if backlog.oldest_s >= BACKLOG_S:
+            counts = f"due: {backlog.due:,}; running: {backlog.running:,}"
+            detail = f"its oldest due reminder has waited for {time_text(backlog.oldest_s)}; {counts}"
+            yield Finding("backlog", backlog.node, detail, kind)
 
 
 def _of_nodes(now: Cluster) -> Iterator[Finding]:
@@ -214,6 +224,15 @@ def _row(finding: Finding) -> Row:
 # --- load -------------------------------------------------------------------------------------------------------------
 
 
+class Backlog(Struct, frozen=True):
+    """The reminders of a kind that run, and the due ones that wait. ``node`` has the oldest of these."""
+
+    running: int = 0
+    due: int = 0
+    oldest_s: float = 0.0
+    node: str = ""
+
+
 class Load(Struct, frozen=True):
     """The calls of a kind between two looks. The times are None if no call has run."""
 
@@ -222,6 +241,7 @@ class Load(Struct, frozen=True):
     rejected: float  # These count as errors too.
     mean_ms: float | None
     p99_ms: float | None  # the upper bound of its bucket
+    backlog: Backlog = Backlog()  # at the later look
 
 
 Span = tuple[float, list[float]]  # The seconds between two snapshots of a node, and the ``increase``.
@@ -238,7 +258,22 @@ def follow(trends: Trends, now: Cluster, before: Cluster) -> Trends:
         for work in snapshot["work"]:
             if (old := past.get(work["kind"])) is not None and seconds:
                 spans.setdefault(safe_text(work["kind"]), []).append((seconds, increase(work, old)))
-    return {kind: (*trends.get(kind, ())[1 - POINTS :], load_of(some)) for kind, some in spans.items()}
+    present = backlogs(now)
+    loads = {kind: structs.replace(load_of(some), backlog=present[kind]) for kind, some in spans.items()}
+    return {kind: (*trends.get(kind, ())[1 - POINTS :], load) for kind, load in loads.items()}
+
+
+def backlogs(now: Cluster) -> dict[str, Backlog]:
+    """Those of all hosts together. A host of 0.13.0 reports none."""
+    found: dict[str, Backlog] = {}
+    for name, snapshot in now.seen.items():
+        for work in snapshot["work"]:
+            kind = safe_text(work["kind"])
+            running, due, oldest_s = (max(0, each) for each in work.get("reminders", (0, 0, 0.0)))
+            others = found.get(kind, Backlog())
+            oldest_s, node = max((oldest_s, name), (others.oldest_s, others.node))
+            found[kind] = Backlog(others.running + running, others.due + due, oldest_s, node)
+    return found
 
 
 def increase(work: Snapshot, old: Snapshot) -> list[float]:
@@ -269,6 +304,17 @@ def kinds(now: Cluster, trends: Trends) -> list[Row]:
         return not any(load.errors for load in loads), -sum(load.calls for load in loads), kind
 
     return [(kind, f"{running[kind]:,}", *load_texts(trends.get(kind, ()))) for kind in sorted(running, key=order)]
+
+
+def reminders(now: Cluster, trends: Trends) -> list[Row]:
+    """The rows of ``REMINDERS`` without the plot. A kind keeps its row for as long as its plot shows any."""
+    rows: list[Row] = []
+    for kind, backlog in sorted(backlogs(now).items()):
+        recent = (backlog, *(load.backlog for load in trends.get(kind, ())))
+        if any(each.running or each.due for each in recent):
+            oldest = time_text(backlog.oldest_s) if backlog.due else "-"
+            rows.append((kind, f"{backlog.running:,}", f"{backlog.due:,}", oldest))
+    return rows
 
 
 def load_texts(loads: tuple[Load, ...]) -> Row:

@@ -70,6 +70,7 @@ def _of_look(look: Look, absent: Mapping[Atom, str], selected: str | None) -> di
         "more_problems": len(problems[MAX_ROWS:]),
         "verdict": health.verdict(now, before, problems),
         "kinds": list(_kinds(look)),
+        "reminders": list(_reminders(look)),
         "busiest": health.busiest(now),
         "tiles": list(_tiles(look, looks)),
         "nodes": sorted(tables.nodes(now, before, absent), key=partial(_late_first, states)),
@@ -168,6 +169,17 @@ def _kinds(look: Look) -> Iterator[dict[str, Any]]:
             "errors": (errors, _plot([load.errors for load in loads])),
             "mean": (mean, _plot([load.mean_ms or 0.0 for load in loads])),
             "p99": p99,
+        }
+
+
+def _reminders(look: Look) -> Iterator[dict[str, Any]]:
+    for kind, running, due, oldest in health.reminders(look.now, look.trends)[:MAX_ROWS]:
+        backlogs = [load.backlog for load in look.trends.get(kind, ())]
+        yield {
+            "name": kind,
+            "running": (running, _plot([each.running for each in backlogs])),
+            "due": (due, _plot([each.due for each in backlogs])),
+            "oldest": (oldest, _plot([each.oldest_s for each in backlogs])),
         }
 
 

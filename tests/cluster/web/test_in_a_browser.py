@@ -23,6 +23,7 @@ from barrel_p2p import (
     web,
 )
 from barrel_p2p.entities.admin.service import StateAdmin
+from barrel_p2p.observe import health
 from barrel_p2p.storage.embedded.roster import plan
 from barrel_p2p.web import watch
 from harness import needs
@@ -282,6 +283,33 @@ async def test_a_reminder_that_has_given_up_stays_listed_with_its_error(alice):
         for key in ("'i-4'", "'m-7'"):
             row = page.locator("#problems tr:has(.reminder-fails)").filter(has_text=key)
             await expect(row).to_contain_text(re.compile(r"no longer retried.*server is down.*py:\d+ in fail_once"))
+
+
+async def test_a_backlog_has_its_numbers_and_their_trend_and_becomes_a_problem(alice, monkeypatch):
+    released = asyncio.Event()
+
+    class Job(Invoice):
+        kind = "job"
+        concurrent_reminders = True
+        max_running_reminders = 2
+        drain_timeout = 5
+
+        async def handle_reminder(self, name):
+            await released.wait()
+
+    alice.entities.register(Job)
+    await asyncio.gather(*(Job.ref(key, alice, timeout=60).send() for key in range(12)))
+    async with dashboard(alice, viewport=PHONE) as (page, _):
+        numbers, problem = page.locator("#reminders .plotted span"), page.locator("#problems tr:has(.backlog)")
+        await expect(numbers).to_have_text(["2", "10", re.compile(r"\d+s")])
+        await expect(page.locator("#reminders polyline")).to_have_count(3)
+        assert await page.locator("#reminders").evaluate("(part) => part.scrollWidth <= part.clientWidth")
+        assert await problem.count() == 0
+        monkeypatch.setattr(health, "BACKLOG_S", 0.5)
+        await expect(problem).to_contain_text(re.compile("job.*due: 10; running: 2"))
+        released.set()
+        await expect(numbers).to_have_text(["0", "0", "-"])
+        await expect(problem).to_have_count(0)
 
 
 async def test_calls_that_fail_in_init_are_errors_and_a_crash_shows_its_line(alice):

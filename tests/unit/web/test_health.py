@@ -1,5 +1,7 @@
 """What the page and ``barrel top`` make of the problems and the counts that nodes report."""
 
+import re
+
 import pytest
 
 from barrel_p2p.cli.top_view import View
@@ -110,6 +112,27 @@ def test_loads_add_up_over_nodes_but_not_over_a_restart():
     for _ in range(2 * health.POINTS):
         trends = health.follow(trends, now, before)
     assert len(trends["cart"]) == health.POINTS
+
+
+def test_the_backlogs_of_all_hosts_add_up_and_an_old_one_is_a_problem():
+    def look(seconds, *backlogs):
+        idle = work(0, 0, 0.0, 0, 0)[0]
+        told = [idle | {"reminders": each} for each in backlogs]
+        told.append(idle)  # of 0.13.0
+        return cluster(
+            *(snapshot(node, seconds=seconds, work=[one]) for node, one in zip((A, B, C), told, strict=True))
+        )
+
+    calm = look(100.0, (0, 0, 0.0), (0, 0, 0.0))
+    young = look(102.0, (2, 300, 20.0), (1, 200, 299.0))
+    old = look(104.0, (2, 700, 22.0), (1, 300, 301.0))
+    assert "REMINDERS" not in View(A).frame(calm, calm, "")
+    assert not health.problems(young)
+    detail = "its oldest due reminder has waited for 5m 1s; due: 1,000; running: 3"
+    assert health.problems(old) == [("backlog", "cart", "", B, "", "", detail)]
+    trends = health.follow(health.follow({}, young, calm), old, young)
+    assert re.search(r"\ncart +3 +1,000 +5m 1s  ▅█\n", View(A).frame(old, young, "", trends))
+    assert health.reminders(calm, trends) == [("cart", "0", "0", "-")]
 
 
 def test_an_absent_node_has_one_row():
