@@ -37,8 +37,16 @@ BREAKS = (
     Break("`node.registry.register` for a pool's server"),
     Break("`heapq` on a list in a frozen object"),
     Break("a watch of a map that closes"),
-    Break("a client that has only connected"),
-    Break("a cast to a service or a pool without an instance"),
+    Break(
+        "a client that has only connected",
+        tests=("simulation/maps/test_flush.py::test_a_client_without_contacts_warns_of_writes_that_end_with_it[a c",),
+    ),
+    Break(
+        "a cast to a service or a pool without an instance",
+        tests=(
+            "simulation/node/test_beginnings_and_ends.py::test_only_a_cast_that_can_be_sent_is_kept_and_only_until_the_join",
+        ),
+    ),
     Break("`flush` of a persistent map on a lone member"),
     Break("root with another account's `HOME`"),
     Break("a filter on the log's"),
@@ -73,14 +81,20 @@ BREAKS = (
     Break("a backup whose path is a symbolic link"),
     Break("`entities init` in a cluster"),
     # Joining, catching up and stopping
-    Break("a write to a key that a read has missed"),
+    Break(
+        "a write to a key that a read has missed",
+        tests=("cluster/maps/test_maps.py::test_what_one_node_writes_all_read",),
+    ),
     Break(
         "a client in `global_.trans`",
         tests=(
             "simulation/global_names/test_user_locks.py::test_a_client_sets_its_lock_again_when_its_only_member_returns",
         ),
     ),
-    Break("a client without contacts or connections"),
+    Break(
+        "a client without contacts or connections",
+        tests=("simulation/pubsub/test_pubsub.py::test_a_client_that_publishes_in_no_cluster_is_warned",),
+    ),
     Break("a `Node` that never reaches its contacts"),
     Break("`stop()` or `close()` of a client"),
     # Secrets and keys

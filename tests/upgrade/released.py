@@ -123,6 +123,8 @@ READ_INTERNALS = (
 )
 #: These expect a warning about a weakness that is gone.
 NEED_A_WARNING = ("simulation/atomic/test_atomic_rules.py::test_an_attribute_that_makes_refusals_slow_is_named_once",)
+#: These need an accident of the simulator: that the overlay opens no connection while they count them.
+NEED_AN_ACCIDENT = ("simulation/pubsub/test_pubsub.py::test_many_subscribers_need_no_further_connections",)
 #: These helpers use the internals of a runtime's network and of a key's replies. So they must match today's code.
 HELPERS = ("tests/harness/process/processes.py", "tests/harness/storage/records.py")
 
@@ -130,7 +132,7 @@ HELPERS = ("tests/harness/process/processes.py", "tests/harness/storage/records.
 if __name__ == "__main__":
     files = [f"tests/{file}" for file in FILES]
     excused = [test for each in BREAKS for test in each.tests]
-    excluded = [f"--deselect=tests/{test}" for test in (*READ_INTERNALS, *NEED_A_WARNING, *excused)]
+    excluded = [f"--deselect=tests/{test}" for test in (*READ_INTERNALS, *NEED_A_WARNING, *NEED_AN_ACCIDENT, *excused)]
     # The release's sources are in its folder src, which is not on the path. So this Python imports today's code.
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *files, *excluded, *sys.argv[1:]]
     with tempfile.TemporaryDirectory() as tree:
