@@ -47,6 +47,15 @@ class Office:
             async def cancel(self):
                 await self.cancel_reminder("step")
 
+            @method
+            async def upload(self, seconds):
+                await self.remind_after("step", 0)
+                await asyncio.sleep(seconds)
+
+            @method
+            async def ponder(self, seconds):
+                await asyncio.sleep(seconds)
+
             async def handle_reminder(self, name):
                 await office.work(self.key, name, self.node)
 
@@ -282,3 +291,37 @@ async def test_jobs_that_wait_for_one_busy_key_finish_at_its_rate_and_leave_the_
     await office.submit(host, range(300))
     await world.until(lambda: len(office.done) == 300, 1.2 * 300 * 0.2)
     assert checks["job"] < 2 * 300 and await host.run(host.node.entities.state, Invoice, "all") == 300
+
+
+@either_mode
+@story
+async def test_keys_that_are_busy_with_calls_leave_their_slots_to_others(world, is_concurrent):
+    office = Office(concurrent_reminders=is_concurrent)
+    host = await world.start("host", office)
+    await world.until(lambda: host.node.ready)
+    uploads = [host.run(lambda key=key: office.Job.ref(key, timeout=60).upload(30)) for key in ("a", "b")]
+    await asyncio.sleep(0.5)
+    await office.submit(host, range(4))
+    await world.until(lambda: len(office.done) == 4, within=6)
+    await asyncio.gather(*uploads)
+    await world.until(lambda: len(office.done) == 6, within=6)
+    assert office.most == 2
+
+
+@story
+async def test_a_key_that_is_always_busy_gets_its_turn_beside_a_backlog(world):
+    office = Office()
+    host = await world.start("host", office)
+    await world.until(lambda: host.node.ready)
+
+    async def keep_busy():
+        for _ in range(10):
+            await office.Job.ref("hot", timeout=60).ponder(1.7)
+
+    first = host.run(lambda: office.Job.ref("hot", timeout=60).upload(1.7))
+    callers = [host.run(keep_busy) for _ in range(2)]
+    await asyncio.sleep(0.5)
+    await office.submit(host, range(100))
+    await world.until(lambda: "hot" in office.done, within=20)
+    assert office.most == 2
+    await asyncio.gather(first, *callers)

@@ -20,7 +20,7 @@ from barrel_p2p.entities.hosting.health import Health
 from barrel_p2p.entities.hosting.idle import IdleChecks
 from barrel_p2p.entities.hosting.machine import Host
 from barrel_p2p.entities.hosting.notices import ReminderNotices
-from barrel_p2p.entities.hosting.process import FAILED, EntityLoop, is_for_successor
+from barrel_p2p.entities.hosting.process import BUSY, FAILED, EntityLoop, is_for_successor
 from barrel_p2p.entities.hosting.timers import LeftTimers, OwnTimers
 from barrel_p2p.entities.hosts.probes import StoreProbe
 from barrel_p2p.entities.keys import Key, term_of
@@ -119,7 +119,9 @@ class HostDriver(Driver):
         self.waking = Waking(context, self.edit, self.has_process, self.health.reminder_crashed)
         slots = Slots(options.max_running_reminders)
         done = self.health.reminder_done
-        self.alarms = Alarms(states, machine.views, self.edit, self.holds, self.waking, slots, done, self._own_record)
+        self.alarms = Alarms(
+            states, machine.views, self.edit, self.holds, self.waking, slots, done, self._own_record, self._is_busy
+        )
         self.reminders = OwnReminders(
             states, self.migration, self.health, self.holds, slots, self.alarms, self._has_queued
         )
@@ -402,6 +404,10 @@ class HostDriver(Driver):
     def _own_record(self, row: bytes) -> Record | None:
         entity = self._entities.get(Key(term_of(row)).id)
         return None if entity is None or entity.key.row() != row else self.reminders.own_record(entity)
+
+    def _is_busy(self, row: bytes) -> bool:
+        entity = self._entities.get(Key(term_of(row)).id)
+        return entity is not None and entity.phase is BUSY
 
     def _has_queued(self, key: Key) -> None:
         """A long backlog waits in the store. Its processes would fill the host, and each would have to move."""

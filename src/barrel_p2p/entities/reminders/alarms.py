@@ -46,6 +46,7 @@ from barrel_p2p.process.call import GEN_CALL, gen_call
 from barrel_p2p.process.names import entity
 from barrel_p2p.storage import due
 from barrel_p2p.storage.contract import PARTS
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
@@ -79,6 +80,7 @@ class Alarms:
     Args:
         removed: Called with the key and the name of a failing reminder that its record no longer has.
         known: Returns the record of a row, if a process of this host has just written it.
+        is_busy: Whether a process of this host has a row, and handles a message.
     """
 
     def __init__(
@@ -91,6 +93,7 @@ class Alarms:
         slots: Slots,
         removed: Callable[[Key, str], None],
         known: Callable[[bytes], Record | None],
+        is_busy: Callable[[bytes], bool],
     ) -> None:
         self._context = states.context
         self._states = states
@@ -101,6 +104,7 @@ class Alarms:
         self._slots = slots
         self._removed = removed
         self._known = known
+        self._is_busy = is_busy
         self._times = Timetable()  # These rows are due soon.
         self._due = Timetable()  # These are due, and have not been read.
         self._queue = Timetable()  # These have due reminders, and wait for a slot.
@@ -110,6 +114,8 @@ class Alarms:
         self._ringing: dict[bytes, asyncio.Task[None]] = {}
         self._deferred: dict[bytes, int] = {}  # These ringing rows have become due again.
         self._new: set[bytes] = set()
+        self._with_slot: set[bytes] = set()  # These ringing rows hold a slot.
+        self._passed_over: dict[bytes, None] = {}  # These have given up a slot, until their next one.
         self._failures: dict[bytes, dict[str, _Failure]] = {}
         self._turns = {level: asyncio.Semaphore(most) for level, most in SUSPECTS_AT_ONCE.items()}
         self._timers = Timers(states.context.calendar)
@@ -160,6 +166,7 @@ class Alarms:
 
     def began(self, row: bytes, name: str, record: Record) -> None:
         """A reminder runs on this host. The other due reminders of its record still wait."""
+        self._passed_over.pop(row, None)
         if row in self._woken:
             others = [due_ms for each, due_ms in self._due_times(row, record).items() if each != name]
             self._woken.put_all(row, others)
@@ -320,9 +327,25 @@ class Alarms:
         has_slot = self._slots.has_free()
         if has_slot:
             self._slots.hold(row)
+            self._with_slot.add(row)
         self._ringing[row] = start_task(self._ring(row, has_slot), self._context.runtime.loop, context=Context())
         self._new.add(row)
-        self._timers.start(row, SLOW_S, self._make_way, row)
+        self._timers.start(row, SLOW_S, self._is_slow, row)
+
+    def _is_slow(self, row: bytes) -> None:
+        """A key that is busy with a call leaves its slot to others. It keeps the next one, so that it can't starve."""
+        if row in self._with_slot and not self._slots.is_shared(row) and self._is_busy(row):
+            if row in self._passed_over:
+                del self._passed_over[row]
+            else:
+                put_newest(self._passed_over, row, None, MAX_RUNNING)
+                self._release_slot(row)
+        self._make_way(row)
+
+    def _release_slot(self, row: bytes) -> None:
+        if row in self._with_slot:
+            self._with_slot.remove(row)
+            self._slots.release(row)
 
     def _make_way(self, row: bytes) -> None:
         self._new.discard(row)
@@ -363,8 +386,7 @@ class Alarms:
             self._woken.discard(row)
             if row in self._deferred:
                 self._add(row, self._deferred.pop(row))
-            if has_slot:
-                self._slots.release(row)
+            self._release_slot(row)
             self._make_way(row)
 
     def _due_times(self, row: bytes, record: Record) -> dict[str, int]:

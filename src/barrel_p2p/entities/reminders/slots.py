@@ -34,6 +34,10 @@ class Slots:
     def is_open_to(self, row: bytes) -> bool:
         return row in self._holders or self.has_free()
 
+    def is_shared(self, row: bytes) -> bool:
+        """Whether the process holds the slot too, because its reminder runs."""
+        return self._holders.get(row, 0) > 1
+
     def row_of(self, key: Key) -> bytes:
         """A key may have been woken by the record in a former row."""
         return next((row for row in key.former_rows() if row in self._holders), key.row())
