@@ -67,6 +67,7 @@ WORK: dict[str, dict[str, tuple[Any, ...]]] = {
 }
 #: The others get no arguments, because they must refuse before they look at any. These look first.
 FIRST: dict[str, tuple[Any, ...]] = {
+    "__setitem__": ("key", 2),
     "pop": ("key",),
     "setdefault": ("other", 1),
     "publish": ("news", 1),
