@@ -137,6 +137,13 @@ def orders(stage: Stage) -> None:
     assert paid == gone == spent / 10 > 0
 
 
+def jobs(stage: Stage) -> None:
+    stage.environ |= {"BARREL_CONTACT_NODES": "one@127.0.0.1", "BARREL_ADMIN_NODES": "*@127.0.0.1"}
+    for name in "one", "two", "three":
+        stage.node(f"{name}@127.0.0.1", "jobs:host")
+    assert stage.run("submit.py", "10").endswith("10 jobs are done, 50 pages are billed, failed: ['broken.pdf']\n")
+
+
 def devices(stage: Stage) -> None:
     stage.environ |= {"BARREL_COOKIE": COOKIE, "SILENCE": "30", "DEVICES": "1"}
     host = stage.start(*BARREL, "start", "one@127.0.0.1", "--app", "devices:Device")
@@ -302,6 +309,7 @@ STORIES: dict[str, Callable[[Stage], None]] = {
     "examples/devices": devices,
     "examples/django": django,
     "examples/fleet": fleet,
+    "examples/jobs": jobs,
     "examples/orders": orders,
     "examples/phoenix": phoenix,
     "examples/pool": pool,

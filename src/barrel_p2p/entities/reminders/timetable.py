@@ -77,6 +77,8 @@ class Timetable:
     def discard(self, row: bytes) -> None:
         self._times.pop(row, None)
         self._all_further -= self._further.pop(row, 0)
+        if not self._times:
+            self._heap.clear()
 
     def keep_only(self, is_kept: Callable[[bytes], bool]) -> None:
         for row in [row for row in self._times if not is_kept(row)]:
