@@ -103,6 +103,8 @@ BREAKS = (
         "`barrel keys export NODE`",
         tests=("cluster/cli/test_strict_setup.py::test_an_operator_exports_one_key_and_is_warned_of_the_others",),
     ),
+    # Listeners
+    Break("a `listen` block without `max_mailbox`"),
 )
 
 #: The differences of the API that a row allows.

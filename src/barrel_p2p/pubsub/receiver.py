@@ -1,6 +1,6 @@
 """Drives the ``Inbox``: gives messages to the subscribers, and returns acknowledgements to their publishers.
 
-An acknowledgement waits while a subscriber's bounded mailbox is full, and so the publisher waits too.
+An acknowledgement waits while a subscriber's queue is full, and so the publisher waits too.
 
 An acknowledgement goes back the way that the last frame came (reverse path forwarding). So a publisher needs no
 working connection to each of its readers. Each node on the way collects acknowledgements for a moment.
@@ -97,9 +97,11 @@ class Receiver(Driver):
         times, messages = unpack(chunk, self._context.codec)
         if len(messages) < chunk.count:
             self._dropped(publisher[0], chunk.count - len(messages), "unreadable", "this node can't decode them")
-        for process in self._subscribers.deliver_since(chunk.topic, messages, times, action.offset, publisher[0]):
+        size = len(chunk.data)
+        full = self._subscribers.deliver_since(chunk.topic, messages, times, action.offset, publisher[0], size)
+        for process, on_room in full.items():
             if process not in self._full:
-                process.on_room.append(partial(self._has_room, process))
+                on_room.append(partial(self._has_room, process))
             waiting = self._full.setdefault(process, {})
             if len(waiting) < MAX_NODES:
                 waiting.setdefault(publisher, None)

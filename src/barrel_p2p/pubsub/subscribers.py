@@ -18,10 +18,11 @@ from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.bounded import BoundedProcess, WhenFull
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.listener import listening
-from barrel_p2p.process.process import DEAD, Process
+from barrel_p2p.process.process import DEAD, RUNNING, Process
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.threads import loop_only
+from barrel_p2p.pubsub.unread import Unread
 from barrel_p2p.support.blocks import asynccontextmanager
 from barrel_p2p.support.shown import shown
 from barrel_p2p.support.tables import remove_inner
@@ -31,10 +32,14 @@ log = logging.getLogger("barrel_p2p.pubsub")
 
 MAX_TOPIC = 4096  # bytes, as for a key. Each member keeps the topics of all others.
 
+OnRoom = list[Callable[[], None]]
+
 
 class _Subscriber(Struct):
     end: Monitor  # tells when the process ends
     topics: dict[bytes, None] = field(default_factory=dict)
+    is_bounded_by_size: bool = False  # It is a listener without ``max_mailbox``.
+    unread: Unread | None = None  # of such a listener, once it has lagged behind
 
 
 class Subscribers:
@@ -58,13 +63,13 @@ class Subscribers:
         self._subscribers: dict[Process, _Subscriber] = {}
         self.topics: dict[bytes, dict[Process, float]] = {}  # since when, the earliest first
 
-    def subscribe(self, key: bytes, process: Process) -> None:
+    def subscribe(self, key: bytes, process: Process, *, is_bounded_by_size: bool = False) -> None:
         if process.status == DEAD:
             return
         subscriber = self._subscribers.get(process)
         if subscriber is None:
             end = self._runtime.watch(process.pid, lambda _: self._forget(process))
-            subscriber = self._subscribers[process] = _Subscriber(end)
+            subscriber = self._subscribers[process] = _Subscriber(end, is_bounded_by_size=is_bounded_by_size)
         subscriber.topics[key] = None
         is_new = key not in self.topics
         self.topics.setdefault(key, {}).setdefault(process, self._context.now())
@@ -83,8 +88,11 @@ class Subscribers:
         self._unsubscribed(process)
 
     def _forget(self, process: Process) -> None:
-        for key in self._subscribers.pop(process).topics:
+        subscriber = self._subscribers.pop(process)
+        for key in subscriber.topics:
             self._remove(key, process)
+        if subscriber.unread is not None:
+            subscriber.unread.close()
 
     def _remove(self, key: bytes, process: Process) -> None:
         remove_inner(self.topics, key, process)
@@ -97,17 +105,31 @@ class Subscribers:
         return subscribers is not None and next(iter(subscribers.values())) <= at
 
     def deliver_since(
-        self, key: bytes, messages: list[Any], times: list[float], offset: float, source: Atom
-    ) -> list[BoundedProcess]:
+        self, key: bytes, messages: list[Any], times: list[float], offset: float, source: Atom, size: int
+    ) -> dict[Process, OnRoom]:
         """Give each subscriber the messages from its subscription on. Return the subscribers that are full."""
-        full = []
+        full: dict[Process, OnRoom] = {}
         for process, since in list(self.topics.get(key, {}).items()):
+            is_behind = bool(process.mailbox)
             put = self._put_of(process, source)
             for message in messages[bisect_left(times, since - offset) :]:
                 put(message, source)
             if process.full and isinstance(process, BoundedProcess):
-                full.append(process)
+                full[process] = process.on_room
+            elif is_behind and (unread := self._unread_of(process)) and unread.add(len(messages), size):
+                full[process] = unread.on_room
         return full
+
+    def _unread_of(self, process: Process) -> Unread | None:
+        subscriber = self._subscribers.get(process)
+        if subscriber is None or not subscriber.is_bounded_by_size:
+            return None
+        if process.status != RUNNING:  # A generator's block stays open until its next read, which only raises.
+            process.mailbox.clear()
+            return None
+        if subscriber.unread is None:
+            subscriber.unread = Unread(self._context, process)
+        return subscriber.unread
 
     def deliver(self, key: bytes, message: Any, sender: Process | None) -> None:
         """Give a message to the subscribers. One with a full bounded mailbox makes ``sender`` wait."""
@@ -148,16 +170,18 @@ class Topics:
         When the node stops, the loop ends after the queued messages.
 
         Args:
-            max_mailbox: The bound of the queue in messages. Default: no bound.
+            max_mailbox: The bound of the queue in messages. Default: publishers of other nodes wait once their
+                messages take ``send_hard_limit``.
             when_full: ``wait`` slows the publishers, ``drop`` skips messages, and ``exit`` ends the block.
 
         Raises:
-            Exit: The queue was full, and ``when_full`` is ``exit``. The block is cancelled first. In an async
-                generator, the next read raises it instead.
+            Exit: The queue was full, and ``when_full`` is ``exit``. Or it was full without ``max_mailbox``, and
+                nothing was read for a lease. The block is cancelled first. In an async generator, the next read
+                raises it instead.
         """
         key = topic_key(topic)
         with listening(self._runtime, topic, max_mailbox, when_full) as listener:
-            self._subscribers.subscribe(key, listener.process)
+            self._subscribers.subscribe(key, listener.process, is_bounded_by_size=max_mailbox is None)
             yield listener
 
     def subscribe(self, topic: str | bytes) -> None:
