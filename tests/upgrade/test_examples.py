@@ -325,7 +325,7 @@ STORIES: dict[str, Callable[[Stage], None]] = {
     "docs/reference/programs.md bob.py": counter,
 }
 NEEDS_A_MODEL = "examples/embeddings"
-SHOW_A_CRASH = re.compile(r'raise (RuntimeError\("a bug"\)|ConnectionRefusedError)')
+SHOW_A_CRASH = re.compile(r'raise (RuntimeError\("a bug"\)|ConnectionRefusedError|ValueError\(f"page)')
 
 
 def key(program: Program) -> str:
