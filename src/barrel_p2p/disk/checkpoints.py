@@ -4,8 +4,9 @@ SQLite calls this a checkpoint. By itself it would make one within a write, with
 checkpoint every few megabytes. A writer that never pauses can prevent a complete checkpoint, and its log grows. When
 the log has ``LOG_BYTES``, the thread makes the writers wait for the last few pages, and empties the log.
 
-A reader, such as a backup, needs the log for as long as its transaction lasts. The thread never waits for a reader,
-because SQLite would hold the write lock meanwhile. The log then grows, and the thread comes back until it is empty.
+On Windows, other programs can read an open file. A reader needs the log for as long as its transaction lasts. The
+thread never waits for a reader, because SQLite would hold the write lock meanwhile. The log then grows, and the thread
+comes back until it is empty. It also comes back to a file whose flush has failed, until that is written anew.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from barrel_p2p.disk.database import Database, SqlError
+from barrel_p2p.disk.durable import DurableFile
 from barrel_p2p.support.executors import OrderedExecutor
 from barrel_p2p.support.threads import start_without_context
 
@@ -27,7 +29,7 @@ log = logging.getLogger("barrel_p2p.disk")
 LOG_BYTES: Final = 64 << 20  # so that writers rarely wait
 ATTEMPTS: Final = 50  # to take the write lock between two writes
 PAUSE_SECONDS: Final = 0.001  # between two attempts; as SQLite's own first pause
-RETRY_SECONDS: Final = 1.0  # until the thread comes back to a log that it couldn't empty
+RETRY_SECONDS: Final = 1.0  # until the thread comes back to a log that it couldn't empty, or to a failed file
 
 
 class Checkpoints:
@@ -35,21 +37,38 @@ class Checkpoints:
 
     def __init__(self) -> None:
         self._thread = OrderedExecutor("barrel_p2p-checkpoints")
-        self._lock = threading.RLock()  # for the next two
+        self._lock = threading.RLock()  # for the next three
+        self._files: dict[Path, DurableFile] = {}  # of the open stores
         self._under_way: dict[Path, Future[None]] = {}  # the latest checkpoint of each open store
         self._retries: dict[Path, threading.Timer] = {}
         self._failed: set[Path] = set()  # already logged
         self._held: set[Path] = set()  # by a reader; already logged
 
+    def add(self, file: DurableFile) -> None:
+        with self._lock:
+            self._files[file.path] = file
+
+    def remove(self, path: Path) -> None:
+        """Forget a store that closes."""
+        with self._lock:
+            self._files.pop(path, None)
+        self.drop(path)
+
     def ask(self, path: Path) -> None:
-        """Ask for a checkpoint of a store, unless one is already due."""
+        """Ask for a checkpoint of an open store, unless one is already due."""
         with self._lock:
             under_way = self._under_way.get(path)
-            if under_way is None or under_way.done():
+            if path in self._files and (under_way is None or under_way.done()):
                 self._under_way[path] = self._thread.submit(self._checkpoint, path)
 
+    def recover(self, path: Path) -> None:
+        """Come back to a store whose flush has failed, until it is written anew."""
+        with self._lock:
+            self.ask(path)
+            self._retry_later(path)  # A checkpoint under way may be past its look at the file.
+
     def drop(self, path: Path) -> None:
-        """Cancel the checkpoint of a store that closes. Wait for a checkpoint that has begun."""
+        """Cancel the checkpoint of a store. Wait for a checkpoint that has begun."""
         with self._lock:
             under_way = self._under_way.pop(path, None)
             if (retry := self._retries.pop(path, None)) is not None:
@@ -63,16 +82,24 @@ class Checkpoints:
         self._thread.shutdown()
 
     def _checkpoint(self, path: Path) -> None:
+        file = self._files.get(path)
+        if file is None:
+            return
         try:
-            with contextlib.closing(Database(path)) as connection:
+            with file.checkpointing(), contextlib.closing(Database(path)) as connection:
                 connection.execute("PRAGMA wal_autocheckpoint = 0")
+                # This opens the log. The connection then learns of later failures, and the flush of earlier ones.
+                connection.execute("PRAGMA user_version")
+                file.flush_log()
                 _, frames, _ = connection.execute("PRAGMA wal_checkpoint(PASSIVE)")[0]
                 if Path(f"{path}-wal").stat().st_size <= LOG_BYTES or self._empty(connection, path, frames):
                     self._held.discard(path)
                 else:
                     self._retry_later(path)
         except (SqlError, OSError) as error:
-            if path not in self._failed:
+            if file.needs_recovery:
+                self._retry_later(path)
+            elif path not in self._failed:
                 self._failed.add(path)
                 log.error("the write-ahead log of %s could not be copied into it, and grows: %s", path, error)
         else:

@@ -3,11 +3,12 @@
 The module ``sqlite3`` would need the GIL after each statement. Its SQLite may also be one up to 3.51.2, which can lose
 pages when one connection checkpoints while another commits ("The WAL-Reset Bug" in https://sqlite.org/wal.html).
 
-The library opens a file in no other way while it has a connection to it. A program may, see ``sqlite_locks``.
+An open file belongs to this process, whose connections share the index of its log in memory. See ``sqlite_locks``.
 """
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator, Sequence
 from enum import IntEnum
 from pathlib import Path
@@ -15,6 +16,7 @@ from typing import Any, Final, NamedTuple
 
 from barrel_p2p._native import SqlError as SqlError
 from barrel_p2p._native import Sqlite
+from barrel_p2p.support.platform.sqlite_locks import exclusive_name
 
 BUSY_SECONDS: Final = 1.0  # another program may hold the write lock for this long
 
@@ -51,14 +53,14 @@ class Statement(NamedTuple):
 
 BEGIN: Final = Statement("BEGIN IMMEDIATE")
 COMMIT: Final = Statement("COMMIT")
+LOG_LENGTH: Final = Statement("PRAGMA wal_checkpoint(NOOP)")  # Its second column counts the frames of the log.
 
 
 class Database:
     """An existing file, or without a path a database in memory. The methods block, and raise ``SqlError``."""
 
     def __init__(self, path: Path | None, *, read_only: bool = False) -> None:
-        # SQLite would take a relative path that begins with "file:" for a URI.
-        self.native = Sqlite(path and path.absolute(), read_only, round(BUSY_SECONDS * 1000))
+        self.native = Sqlite(path and exclusive_name(path), read_only, round(BUSY_SECONDS * 1000))
         self.execute("PRAGMA fullfsync = ON")  # the fsync of macOS leaves the data in the drive's cache
 
     def run(self, script: Sequence[Statement]) -> list[Outcome]:
@@ -79,3 +81,16 @@ class Database:
 
     def close(self) -> None:
         self.native.close()
+
+
+def close_without_checkpoint(database: Database, path: Path) -> None:
+    """Close a connection, and leave its files as they are.
+
+    The last connection copies the log into the file, unless it is read-only. So a read-only one is the last.
+    """
+    with contextlib.ExitStack() as stack:
+        with contextlib.suppress(SqlError):
+            last = stack.enter_context(contextlib.closing(Database(path, read_only=True)))
+            last.execute("PRAGMA busy_timeout = 0")
+            last.execute("PRAGMA user_version")  # It counts as a connection from its first read, even a failed one.
+        database.close()

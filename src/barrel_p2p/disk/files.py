@@ -1,7 +1,7 @@
 """Small files that nobody may see half written, and directories for this user only.
 
-Every function raises ConfigError if the operating system refuses, except ``sync_file`` and ``sync_directory``. The
-message names the file and says what to do.
+Every function raises ConfigError if the operating system refuses, unless it says otherwise. The message names the
+file and says what to do.
 """
 
 from __future__ import annotations
@@ -28,8 +28,9 @@ log = logging.getLogger("barrel_p2p.disk")
 LOCK_WAIT = 2.0
 OWN_LOCK_WAIT = 60.0
 NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
+DISK_FAILURES = (errno.EIO, *NO_SPACE)
 MORE_THREADS = "this process may start no more threads: raise its limit (ulimit -u, TasksMax= of systemd)"
-PROBE_FILES = 4  # SQLite opens a database, its log, the index of the log, and their directory.
+PROBE_FILES = 4  # SQLite opens a database and its log, and a store opens both once more.
 PROBE_BYTES = 16 << 10  # for each; a new database takes about as much in all
 #: Ends the error about a file without a version, in which a later layout looks like damage.
 IF_LATER = "If a later release of barrel_p2p wrote the file, keep the file and upgrade this node instead"
@@ -146,6 +147,21 @@ def flush_path(path: Path) -> None:
         filesystem.flush(handle)
     finally:
         os.close(handle)
+
+
+def flush_directory(path: Path) -> None:
+    """Make renames and removals in ``path`` survive a power failure. Raises OSError if the disk fails.
+
+    Some file systems can't flush a directory at all. That is only a warning.
+    """
+    try:
+        flush_path(path)
+    except FileNotFoundError:
+        pass  # it is gone again
+    except OSError as error:
+        if error.errno in DISK_FAILURES:
+            raise
+        _warn_once(path, error.strerror)
 
 
 def sync_file(path: Path) -> None:
@@ -270,6 +286,8 @@ def remedy(code: int | None, option: str = "data_dir") -> str:
     """Advise what to do about the error number of a file operation in the directory that ``option`` names."""
     if code in NO_SPACE:
         return "its disk is full: free some space there, or enlarge it"
+    if code == errno.EIO:
+        return "check its disk, and the free space there"
     if code == errno.EROFS:
         return f"mount it writable, or choose another {option}"
     if code in (errno.EMFILE, errno.ENFILE):

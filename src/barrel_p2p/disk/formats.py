@@ -7,13 +7,12 @@ file must remain a SQLite database, because earlier releases look for the versio
 
 from __future__ import annotations
 
-import contextlib
 from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
 
-from barrel_p2p.disk.database import Database, SqlError
+from barrel_p2p.disk.database import Database, SqlError, close_without_checkpoint
 from barrel_p2p.disk.files import read_file
 from barrel_p2p.errors import ConfigError
 
@@ -66,8 +65,11 @@ def _version_in_log(path: Path) -> int:
     """The version of a file whose writer was killed, since the header may have changed in the write-ahead log only."""
     if not Path(f"{path}-wal").exists():
         return 0
-    try:  # a connection that may write would copy the log into the file
-        with contextlib.closing(Database(path, read_only=True)) as database:
+    try:
+        database = Database(path)  # A read-only connection would map the index of the log, see ``sqlite_locks``.
+        try:
             return int(database.execute("PRAGMA user_version")[0][0])
+        finally:
+            close_without_checkpoint(database, path)
     except SqlError:
         return 0  # ``Store.open`` meets the same error, and reports it

@@ -7,6 +7,7 @@ whether that can have happened. It is true after an orderly close, and as long a
 
 A thread copies the log into the file, see ``Checkpoints``. That thread has its own connection. Each row has a checksum,
 because SQLite has none. A damaged file is set aside. A file of a later release is refused, see ``formats``.
+A file whose flush has failed is written anew, see ``durable``.
 """
 
 from __future__ import annotations
@@ -25,15 +26,15 @@ from msgspec import Struct
 
 from barrel_p2p.disk.checkpoints import Checkpoints
 from barrel_p2p.disk.database import BEGIN, BUSY_SECONDS, COMMIT, Code, Database, SqlError, Statement
-from barrel_p2p.disk.files import NO_SPACE, flush_path, make_directory, obstacle_in, remedy, stamped, unusable
+from barrel_p2p.disk.durable import DurableFile
+from barrel_p2p.disk.files import NO_SPACE, make_directory, obstacle_in, remedy, stamped, unusable
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.presence import Presence
 from barrel_p2p.disk.reserve import Reserve
+from barrel_p2p.disk.store_files import SUFFIXES, LocalFiles, StoreFiles
 from barrel_p2p.errors import ConfigError, StoreError
 from barrel_p2p.support.platform import filesystem
-from barrel_p2p.support.platform.forks import keep_from_children
 from barrel_p2p.support.platform.machine import boot_id
-from barrel_p2p.support.platform.sqlite_locks import lock_in_use
 
 log = logging.getLogger("barrel_p2p.disk")
 
@@ -72,31 +73,37 @@ class Store:
     Only one thread may use a store.
     """
 
-    def __init__(self, path: Path, kind: Format, database: Database, checkpoints: Checkpoints, boot: bytes) -> None:
-        self.path = path
-        self.version: int = database.execute("PRAGMA user_version")[0][0]
+    def __init__(self, file: DurableFile, kind: Format, checkpoints: Checkpoints, boot: bytes) -> None:
+        self.path = file.path
+        self.version: int = file.database.execute("PRAGMA user_version")[0][0]
         """The version of the file. An earlier version stays until ``migrate`` has changed the rows."""
         self.damaged: list[bytes] = []  # ids of the rows with a wrong checksum that ``rows`` found
         self._kind = kind
-        self._database = database
+        self._file = file
         self._checkpoints = checkpoints
         self._presence = Presence()
-        self.reserve: Reserve | None = None
         self._max_pages = MAX_PAGES
         self._pages_when_short: int | None = None  # the size of the file when ``ration`` began to limit it
-        self._locks: list[int] = []
-        keep_from_children(self)
+        self._flushes_each_write = False
         self._unsaved = 0  # bytes written since the last checkpoint
         clean = self.note("clean")
-        self.trustworthy = clean is None or clean == b"1" or (self.note("boot") == boot != b"")
+        is_cached = self.note("boot") == boot != b"" and not file.has_lost_writes
+        self.trustworthy = clean is None or clean == b"1" or is_cached
         """True if no write can have been lost."""
         self._mark_open(boot)
-        if database.execute("PRAGMA journal_mode") == [("wal",)]:  # In other modes, the locks would block our writes.
-            try:
-                self._locks = lock_in_use(path)
-            except FileNotFoundError:
-                text = f"could not open {path}, because this process has read it meanwhile: try again"
-                raise ConfigError(text) from None
+        checkpoints.add(file)
+
+    @property
+    def _database(self) -> Database:
+        return self._file.database
+
+    @property
+    def reserve(self) -> Reserve | None:
+        return self._file.reserve
+
+    @reserve.setter
+    def reserve(self, reserve: Reserve | None) -> None:
+        self._file.reserve = reserve
 
     @classmethod
     def open(cls, path: Path, kind: Format, checkpoints: Checkpoints, presence: Presence | None = None) -> Store:
@@ -110,62 +117,65 @@ class Store:
             raise ConfigError(f"could not open {path}: {presence.loss}")
         is_new = not os.path.lexists(path)
         try:
-            store = cls._open_or_replace(path, kind, checkpoints)
+            store = cls._open_or_replace(path, kind, checkpoints, presence)
         except ConfigError:
             if is_new:  # Half a file would count as a store, which the next start must open.
                 with contextlib.suppress(OSError):
                     delete_files(path)
             raise
         store._presence = presence
-        for file in _files_of(path):
-            presence.add(file)
         return store
 
     @classmethod
-    def _open_or_replace(cls, path: Path, kind: Format, checkpoints: Checkpoints) -> Store:
+    def _open_or_replace(cls, path: Path, kind: Format, checkpoints: Checkpoints, presence: Presence) -> Store:
         make_directory(path.parent)
         kind.refuse_later(path)
         try:
-            return cls._open(path, kind, checkpoints)
+            return cls._open(path, kind, checkpoints, presence)
         except SqlError as error:
             if not _corrupt(error):
                 raise ConfigError(f"could not open {path}: {error}; {_remedy(error, _cause(error, path))}") from None
             set_aside(path, error)
         try:
-            return cls._open(path, kind, checkpoints)
+            return cls._open(path, kind, checkpoints, presence)
         except SqlError as error:
             raise ConfigError(f"could not open {path}: {error}; {_remedy(error, _cause(error, path))}") from None
 
     @classmethod
-    def _open(cls, path: Path, kind: Format, checkpoints: Checkpoints) -> Store:
+    def _open(cls, path: Path, kind: Format, checkpoints: Checkpoints, presence: Presence) -> Store:
         try:
             # SQLite gives its log the mode of this file.
             os.close(filesystem.open_private(path))
         except OSError as error:
             raise unusable(path, "open", error) from None
-        return cls.on(Database(path), path, kind, checkpoints, boot=boot_id())
+        return cls.on(LocalFiles(path, presence), kind, checkpoints, boot=boot_id())
 
     @classmethod
-    def on(cls, database: Database, path: Path, kind: Format, checkpoints: Checkpoints, *, boot: bytes) -> Store:
-        """Make a store of an open database, which is closed if that fails. ``boot`` names this boot of the machine."""
+    def on(cls, files: StoreFiles, kind: Format, checkpoints: Checkpoints, *, boot: bytes) -> Store:
+        """Make a store of files that exist. ``boot`` names this boot of the machine. Raises SqlError or ConfigError."""
+        path = files.path
         try:
+            file = DurableFile(files)
+        except OSError as error:
+            raise unusable(path, "recover from a failed flush of", error) from None
+        try:
+            database = file.database
             (version,) = database.execute("PRAGMA user_version")[0]
             kind.check(path, version)  # a lock may have hidden the version from ``refuse_later``
             (mode,) = database.execute("PRAGMA journal_mode = WAL")[0]
             if mode not in ("wal", "memory"):
                 log.warning("the file system of %s supports no write-ahead log: each write waits for the disk", path)
-            database.execute("PRAGMA wal_autocheckpoint = 0")
+            file.configure("wal_autocheckpoint", 0)  # SQLite ignores the errors of its own checkpoints.
             database.run([Statement(table) for table in _TABLES])
             if version == 0:  # a new file
                 database.execute(f"PRAGMA user_version = {kind.version}")
-            return cls(path, kind, database, checkpoints, boot)
-        except BaseException:
-            database.close()
+            file.hold()
+            return cls(file, kind, checkpoints, boot)
+        except BaseException as error:
+            if isinstance(error, SqlError):
+                file.suspect(error)
+            file.close()
             raise
-
-    def descriptors(self) -> list[int]:
-        """SQLite's own are unknown. In a forked child, closing the file would delete the log of the parent."""
-        return self._locks
 
     # --- rows ---------------------------------------------------------------------------------------------------------
 
@@ -218,6 +228,8 @@ class Store:
             StoreError: Nothing was written, for instance because the disk is full.
         """
         self._require_presence()
+        if self._flushes_each_write:
+            self.recover()
         listed = _with_checksums(rows)
         changes = _changes(listed, delete, notes)
         script = changes if len(listed) == len(changes) == 1 else [BEGIN, *changes, COMMIT]
@@ -225,6 +237,8 @@ class Store:
             self._run_within_room(script, adds=adds and bool(listed))
         except SqlError as error:
             raise self._failed("write", error) from None
+        except OSError as error:
+            raise self._unflushed("write", error) from None
         self._unsaved += 4096 * (1 + len(listed)) + sum(len(data) for _, data, _ in listed)
         if self._unsaved >= CHECKPOINT_BYTES:
             self._unsaved = 0
@@ -234,12 +248,12 @@ class Store:
         if self.is_rationed:
             self.ration(adds=adds)
         try:
-            self._database.run(script)
+            self._file.write(script)
         except SqlError as error:
             if _cause(error, self.path) not in NO_SPACE or not self.make_room():
                 raise
             self.ration(adds=adds)
-            self._database.run(script)
+            self._file.write(script)
 
     def migrate(self, steps: Iterable[Step]) -> Iterator[None]:
         """Bring the file to the present layout and version. This yields after each step, so that other work can run.
@@ -250,44 +264,62 @@ class Store:
         Raises:
             StoreError: Nothing was changed, for instance because the disk is full.
         """
+        self.recover()
+        script = [Statement(f"PRAGMA user_version = {self._kind.version}")]
         try:
             with self.transaction():
                 for step in steps:
-                    self._database.run(_changes(_with_checksums(step.rows), step.delete, step.notes))
+                    changes = _changes(_with_checksums(step.rows), step.delete, step.notes)
+                    self._database.run(changes)
+                    script += changes
                     yield
-                self._database.execute(f"PRAGMA user_version = {self._kind.version}")
+                self._database.run(script[:1])
         except SqlError as error:
+            self._file.suspect(error)
             advice = _remedy(error, _cause(error, self.path))
             text = f"could not migrate {self.path}: {error}. The file keeps its content; {advice}"
             raise StoreError(text, corrupt=_corrupt(error)) from None
+        self._file.remember(script)
         self.version = self._kind.version
         self._checkpoints.ask(self.path)
 
     @contextlib.contextmanager
     def database(self, *, writes: bool) -> Iterator[Database]:
-        """Lend the connection to a service that has tables of its own.
+        """Lend the connection to a service that has tables of its own. Its writes need ``flush_each_write``.
 
         Raises:
-            StoreError: A statement failed.
+            StoreError: A statement failed, or the block ``writes`` and the store ``needs_recovery``.
         """
         if writes:
             self._require_presence()
+            if self.needs_recovery:
+                raise self._unflushed("write", self._file.failure or OSError(errno.EIO, os.strerror(errno.EIO)))
         try:
             yield self._database
         except SqlError as error:
             raise self._failed("write" if writes else "read", error) from None
 
     def flush_each_write(self) -> None:
-        """Let each commit wait for the disk, and make the checkpoints too. Only for a store of a worker."""
-        with self.database(writes=False) as database:
-            database.execute("PRAGMA synchronous = FULL")
-            database.execute(f"PRAGMA wal_autocheckpoint = {CHECKPOINT_BYTES // 4096}")
-            database.execute(f"PRAGMA journal_size_limit = {4 * CHECKPOINT_BYTES}")
+        """Let each commit wait for the disk. Only for a store of a worker."""
+        self._flushes_each_write = True
+        self.configure("synchronous", "FULL")
+        self.configure("journal_size_limit", 4 * CHECKPOINT_BYTES)
+
+    def configure(self, pragma: str, value: str | int) -> None:
+        """Set an option of SQLite for as long as the store is open. Raises StoreError."""
+        with self.database(writes=False):
+            self._file.configure(pragma, value)
+
+    def checkpoint(self) -> None:
+        """Copy the log into the file, for a service that writes through ``database``. A failure only keeps the log."""
+        with contextlib.suppress(SqlError, OSError), self._file.checkpointing():
+            self._database.execute("PRAGMA wal_checkpoint(PASSIVE)")
 
     def shrink(self) -> None:
         """Give the free pages of the file back to the file system, if there is room for a copy of it."""
-        with contextlib.suppress(SqlError):
+        with contextlib.suppress(SqlError, OSError), self._file.checkpointing():
             self._database.execute("VACUUM")
+        self.checkpoint()
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[None]:
@@ -305,12 +337,36 @@ class Store:
         """Refuse writes that would make the file larger than ``size`` bytes."""
         (page,) = self._database.execute("PRAGMA page_size")[0]
         self._max_pages = size // page
-        self._database.execute(f"PRAGMA max_page_count = {self._max_pages}")
+        self._file.configure("max_page_count", self._max_pages)
 
     def sync(self) -> None:
-        """Wait for the disk, so that a power failure undoes none of the writes so far. Any thread may call this."""
-        with contextlib.suppress(FileNotFoundError):  # without a write-ahead log, each write waits by itself
-            flush_path(Path(f"{self.path}-wal"))
+        """Wait for the disk, so that a power failure undoes none of the writes so far. Any thread may call this.
+
+        Raises:
+            OSError: The flush has failed, and the file could not be written anew. A thread goes on trying.
+        """
+        try:
+            self._file.sync()
+        except OSError:
+            self._checkpoints.recover(self.path)
+            raise
+
+    @property
+    def needs_recovery(self) -> bool:
+        """Whether a flush has failed, or may have."""
+        return self._file.needs_recovery
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether ``recover`` has yet to examine an I/O error."""
+        return self._file.is_in_doubt
+
+    def recover(self) -> None:
+        """Write the file anew if a flush has failed. Only that waits for the disk. Raises StoreError."""
+        try:
+            self._file.recover()
+        except OSError as error:
+            raise self._unflushed("write", error) from None
 
     def note(self, name: str) -> bytes | None:
         """Return the note that ``write`` has set under a name."""
@@ -327,7 +383,16 @@ class Store:
         if self._presence.loss is not None:
             raise StoreError(f"could not write {self.path}: {self._presence.loss}")
 
+    def _unflushed(self, attempt: str, error: OSError) -> StoreError:
+        failure = StoreError(
+            f"could not {attempt} {self.path}: a flush has failed, and the file has yet to be written anew "
+            f"({error.strerror}); {remedy(error.errno)}"
+        )
+        failure.errno = error.errno
+        return failure
+
     def _failed(self, attempt: str, error: SqlError) -> StoreError:
+        self._file.suspect(error)
         text = f"could not {attempt} {self.path}: {error}"
         if _corrupt(error):
             return StoreError(text, corrupt=True)
@@ -349,7 +414,7 @@ class Store:
             return False
         self.reserve.spend()
         self._empty_log()
-        return True
+        return not self.needs_recovery
 
     def ration(self, *, adds: bool) -> None:
         """Limit the next transaction while the node is short of space, so that the reserve lasts for deletions.
@@ -375,10 +440,14 @@ class Store:
     def _empty_log(self) -> None:
         """It doesn't wait for a reader, such as a backup."""
         self._checkpoints.drop(self.path)
-        self._database.execute("PRAGMA busy_timeout = 0")
-        with contextlib.suppress(SqlError):
-            self._database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
-        self._database.execute(f"PRAGMA busy_timeout = {round(BUSY_SECONDS * 1000)}")
+        with contextlib.suppress(SqlError, OSError), self._file.checkpointing():
+            self._database.execute("PRAGMA busy_timeout = 0")
+            try:
+                self._database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+            finally:
+                self._database.execute(f"PRAGMA busy_timeout = {round(BUSY_SECONDS * 1000)}")
+        if self.needs_recovery and not self._flushes_each_write:  # A worker recovers its store before its next write.
+            self._checkpoints.recover(self.path)
 
     # --- life ---------------------------------------------------------------------------------------------------------
 
@@ -386,7 +455,7 @@ class Store:
         """Note that a power failure can undo writes from now on. The note itself must survive a power failure."""
         self._database.execute("PRAGMA synchronous = FULL")
         self._database.run([BEGIN, set_note("clean", b"0"), set_note("boot", boot), COMMIT])
-        self._database.execute("PRAGMA synchronous = NORMAL")
+        self._file.configure("synchronous", "NORMAL")
 
     def begin_anew(self, error: Exception) -> Store:
         """Set this damaged file aside, and return a store with a new file."""
@@ -403,18 +472,18 @@ class Store:
         Raises:
             StoreError: Writing failed. The file is closed anyway.
         """
-        for file in _files_of(self.path):
-            self._presence.remove(file)
-        self._checkpoints.drop(self.path)
+        self._checkpoints.remove(self.path)
         try:
-            self._database.execute("PRAGMA synchronous = FULL")
-            self._database.run([set_note("clean", b"1")])
+            with self._file.checkpointing():
+                self._database.execute("PRAGMA synchronous = FULL")
+                self._database.run([set_note("clean", b"1")])
         except SqlError as error:
             raise self._failed("close", error) from None
+        except OSError as error:
+            raise self._unflushed("close", error) from None
         finally:
-            while self._locks:
-                os.close(self._locks.pop())
-            self._database.close()  # the last connection copies the log into the file and deletes it
+            self.checkpoint()  # Closing would make it too, but would hide a failed flush.
+            self._file.close()
 
 
 def set_note(name: str, note: bytes) -> Statement:
@@ -425,7 +494,7 @@ def set_aside(path: Path, error: Exception) -> None:
     """Rename a damaged file and its log, so that people can examine them."""
     aside = stamped(f"{path}.corrupt-")
     filesystem.replace(path, aside)
-    for suffix in ("-wal", "-shm"):
+    for suffix in SUFFIXES:
         with contextlib.suppress(FileNotFoundError):
             filesystem.replace(Path(f"{path}{suffix}"), Path(f"{aside}{suffix}"))
     log.error("%s is damaged (%s): it was renamed to %s, and a new file takes its place", path, error, aside.name)
@@ -434,20 +503,15 @@ def set_aside(path: Path, error: Exception) -> None:
 def files_set_aside(path: Path) -> list[Path]:
     """Return the damaged files that ``set_aside`` has moved away from ``path``."""
     found = path.parent.glob(f"{glob.escape(path.name)}.corrupt-????????T??????Z*")
-    return sorted(aside for aside in found if not aside.name.endswith(("-wal", "-shm")))
+    return sorted(aside for aside in found if not aside.name.endswith(SUFFIXES))
 
 
 def delete_files(path: Path) -> bool:
     """Delete a store that is not open. Returns False if there was none."""
     existed = path.exists()
-    for file in _files_of(path):
-        filesystem.remove(file)
+    for suffix in ("", *SUFFIXES):
+        filesystem.remove(Path(f"{path}{suffix}"))
     return existed
-
-
-def _files_of(path: Path) -> list[Path]:
-    """A database, its log, and the index of that log. The latest writes are only in the log."""
-    return [Path(f"{path}{suffix}") for suffix in ("", "-wal", "-shm")]
 
 
 def _changes(rows: list[tuple[bytes, bytes, int]], delete: Collection[bytes], notes: Notes) -> list[Statement]:
@@ -487,7 +551,7 @@ def _remedy(error: SqlError, cause: int | None) -> str:
         case Code.BUSY | Code.LOCKED:
             return "another program holds it: stop that program"
         case Code.IOERR:
-            return "check its disk, and the free space there"
+            return remedy(errno.EIO)
         case Code.CANTOPEN:
             return f"fix the permissions of its directory; or else {remedy(errno.EMFILE)}"
     return remedy(None)

@@ -13,9 +13,9 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from barrel_p2p.disk.database import Statement
+from barrel_p2p.disk.database import COMMIT, LOG_LENGTH, Database, Outcome, Statement
 from barrel_p2p.disk.files import NO_SPACE, remedy
-from barrel_p2p.disk.store import Store, set_note
+from barrel_p2p.disk.store import CHECKPOINT_BYTES, Store, set_note
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, StoreError
 from barrel_p2p.storage.embedded import schema
@@ -40,6 +40,7 @@ MAX_WAITING_BYTES: Final = 128 << 20  # The size limit of that queue: the full w
 WATCH_S: Final = 1.0  # At most this much of a pause of the host counts against its disk.
 HUNG_S: Final = 8.0  # The timeout of a transaction, below the default lease. Others then go on without this disk.
 MAX_DAMAGED: Final = 10_000  # The most damaged keys that are tracked. Further ones are found again later.
+CHECKPOINT_FRAMES: Final = CHECKPOINT_BYTES // 4096
 RECORD: Final = "roster"  # the name of the note
 
 
@@ -146,6 +147,7 @@ class StateFile:
         self._is_closed = False
         self._was_open = False
         self._has_rows = False
+        self._log_frames = 0
 
     def persist(self, record: events.Persist) -> None:
         if self._record is not None and self._record.drops_rows:
@@ -314,8 +316,11 @@ class StateFile:
         self.found_damage()
 
     async def _recover(self, outcome: _Outcome, record: events.Persist | None, orders: Sequence[Order]) -> _Outcome:
-        """If a transaction has failed because the file is corrupt, repair or replace the file."""
+        """If a transaction has failed because a flush has, or because the file is corrupt, repair or replace it."""
         error = outcome.error
+        if self._store is not None and self._store.is_in_doubt:  # A failed file must be marked, in case of a crash.
+            with contextlib.suppress(StoreError):
+                await self._worker.run(self._store.recover)
         if self._store is None or not _is_corruption(error):
             return outcome
         if not self._is_beyond_repair and await self._worker.run(self._mend):
@@ -375,11 +380,25 @@ class StateFile:
     async def _run(
         self, store: Store, orders: Sequence[Order], notes: Sequence[Statement], *, writes: bool
     ) -> tuple[Batch, list[Reply]]:
+        if writes and self._log_frames >= CHECKPOINT_FRAMES:
+            self._log_frames = 0
+            await self._worker.run(store.checkpoint)
+        if writes and store.needs_recovery:
+            await self._worker.run(store.recover)
         if writes and store.is_rationed:
             await self._worker.run(partial(store.ration, adds=any(map(adds_data, orders))))
         with store.database(writes=writes) as database:
-            batch = Batch(partial(self._worker.execute, database), self._floor)
+            batch = Batch(partial(self._execute, database), self._floor)
             return batch, await batch.perform(orders, *notes)
+
+    async def _execute(self, database: Database, script: Sequence[Statement]) -> list[Outcome]:
+        """A commit also tells the length of the log, which costs no further trip to the thread."""
+        if script[-1] is not COMMIT:
+            return await self._worker.execute(database, script)
+        outcomes = await self._worker.execute(database, [*script, LOG_LENGTH])
+        if len(outcomes) > len(script):
+            ((_, self._log_frames, _),), _ = outcomes.pop()
+        return outcomes
 
     async def _only_read(self, orders: Sequence[Order], failure: Reply) -> list[Reply]:
         """A full disk can still be read. Copies have to wait, because the record may not be on the disk."""
@@ -400,8 +419,8 @@ class StateFile:
         try:
             store.flush_each_write()
             store.limit(MAX_BYTES)
+            store.configure("secure_delete", "FAST")  # It overwrites deleted rows, at no cost in writes.
             with store.database(writes=True) as database, store.transaction():
-                database.execute("PRAGMA secure_delete = FAST")  # It overwrites deleted rows, at no cost in writes.
                 schema.prepare(database, store.version)
                 note = store.note(RECORD)
                 has_rows = schema.has_rows(database)

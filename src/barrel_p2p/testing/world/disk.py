@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-from barrel_p2p.disk.checkpoints import Checkpoints
+from barrel_p2p.disk.checkpoints import RETRY_SECONDS, Checkpoints
 from barrel_p2p.disk.database import Code, Database, Outcome, SqlError, Statement
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.store import Store
@@ -24,17 +25,22 @@ class Drive:
     Attributes:
         full: Writes fail.
         unreadable: Reads and writes fail with an I/O error.
+        flush_fails: A flush fails, and its pages are dropped. Later flushes of that file succeed, and save nothing.
         delay: Seconds for each flush, and for each function or transaction of a worker.
     """
 
     def __init__(self) -> None:
         self.full = False
         self.unreadable = False
+        self.flush_fails = False
         self.delay = 0.0
         self.boot = 0
         self.cached: dict[str, bytes] = {}  # the content of each file, as of its last close
         self.flushed: dict[str, bytes] = {}
         self.open: dict[str, _Database] = {}
+        self.torn: set[str] = set()  # These files have lost pages, until they are written anew.
+        self.marked: set[str] = set()  # Stores have noticed a failed flush of these files.
+        self.run = 0  # It counts the processes that have ended.
 
     def backup(self) -> Mapping[str, bytes]:
         """Return a copy of all files, for ``restore``."""
@@ -47,6 +53,8 @@ class Drive:
         if self.open:
             raise ConfigError("the node has files open: stop or kill it first")
         self.cached, self.flushed = dict(backup), dict(backup)
+        self.torn.clear()
+        self.marked.clear()
 
     def wipe(self) -> None:
         """Delete all files. The node must not run."""
@@ -56,11 +64,14 @@ class Drive:
         """The process has ended. The operating system still has its writes."""
         for database in list(self.open.values()):
             database.close()
+        self.run += 1
 
     def lose_power(self) -> None:
         """Lose all writes that were not flushed."""
         self.close_files()
         self.cached = dict(self.flushed)
+        self.torn.clear()
+        self.marked.clear()
         self.boot += 1
 
 
@@ -71,6 +82,7 @@ class _Database(Database):
         self._drive = drive
         self._name = name
         self._synchronous = False  # each commit waits for the disk
+        self.has_failed_flush = False
         super().__init__(None)
         if drive.cached.get(name):
             self.native.deserialize(drive.cached[name])
@@ -91,6 +103,10 @@ class _Database(Database):
             self._fail("disk I/O error", Code.IOERR)
         if self._drive.full and commits:
             self._fail("database or disk is full", Code.FULL)
+        if self._drive.flush_fails and commits and self._synchronous:
+            self._drive.torn.add(self._name)
+            self.has_failed_flush = True
+            self._fail("disk I/O error", Code.IOERR)
         (outcome,) = super().run([statement])
         if sql.startswith("PRAGMA synchronous"):
             self._synchronous = sql.endswith("FULL")
@@ -119,7 +135,8 @@ class _Database(Database):
 
     def flush(self) -> None:
         self.save()
-        self._drive.flushed[self._name] = self._drive.cached[self._name]
+        if self._name not in self._drive.torn:
+            self._drive.flushed[self._name] = self._drive.cached[self._name]
 
     def close(self) -> None:
         if self._drive.open.get(self._name) is self:
@@ -129,17 +146,75 @@ class _Database(Database):
         super().close()
 
 
+class _Files:
+    """The ``StoreFiles`` of a store. The drive is at its worst: a copy of a torn file has only what was flushed."""
+
+    def __init__(self, drive: Drive, name: str) -> None:
+        self.path = Path(name)
+        self._drive = drive
+        self._name = name
+        self._run = drive.run
+        self._database: _Database | None = None
+
+    def is_marked(self) -> bool:
+        return self._name in self._drive.marked
+
+    def connect(self) -> Database:
+        self._database = _Database(self._drive, self._name)
+        return self._database
+
+    def hold(self) -> None:
+        pass  # No other program uses a drive.
+
+    def flush_log(self) -> None:
+        database = self._database
+        if database is None or self._run != self._drive.run:
+            return
+        if self._drive.flush_fails:
+            self._drive.torn.add(self._name)
+        if self._drive.flush_fails or self._drive.unreadable or database.has_failed_flush:
+            database.has_failed_flush = False
+            self._drive.marked.add(self._name)
+            raise _os_error(errno.EIO)
+        database.flush()
+
+    def check(self) -> None:
+        if self._database is not None and self._database.has_failed_flush:
+            self.flush_log()
+
+    def rewrite(self) -> None:
+        drive, name = self._drive, self._name
+        if drive.flush_fails or drive.unreadable or self._run != drive.run:
+            raise _os_error(errno.EIO)
+        if drive.full:
+            raise _os_error(errno.ENOSPC)
+        self.close(checkpoint=False)
+        content = (drive.flushed if name in drive.torn else drive.cached).get(name, b"")
+        drive.cached[name] = drive.flushed[name] = content
+        drive.torn.discard(name)
+        drive.marked.discard(name)
+
+    def close(self, *, checkpoint: bool) -> None:
+        database, self._database = self._database, None
+        if database is not None:
+            database.close()
+
+
+def _os_error(code: int) -> OSError:
+    return OSError(code, os.strerror(code))
+
+
 class SimulatedDisk(Checkpoints):
     """The ``Disk`` of one run of a node. It also makes the checkpoints of its stores."""
 
     def __init__(self, drive: Drive) -> None:
         super().__init__()
         self._drive = drive
+        self._recovering: set[Path] = set()
 
     def open(self, name: str, kind: Format) -> Store:
-        path, drive = Path(name), self._drive
         try:
-            return Store.on(_Database(drive, name), path, kind, self, boot=b"%d" % drive.boot)
+            return Store.on(_Files(self._drive, name), kind, self, boot=b"%d" % self._drive.boot)
         except SqlError as error:
             raise ConfigError(f"could not open {name}: {error}") from None
 
@@ -166,20 +241,29 @@ class SimulatedDisk(Checkpoints):
         self._drive.cached.setdefault(name, b"")
 
     def delete(self, name: str) -> bool:
+        self._drive.torn.discard(name)
+        self._drive.marked.discard(name)
         self._drive.flushed.pop(name, None)
         return self._drive.cached.pop(name, None) is not None
 
     async def flush(self, store: Store) -> None:
-        await self.worker().run(self._sync, store.path)
-
-    def _sync(self, path: Path) -> None:
-        if self._drive.unreadable:
-            raise OSError(errno.EIO, "I/O error")
-        self.ask(path)
+        await self.worker().run(store.sync)
 
     def ask(self, path: Path) -> None:
-        if (database := self._drive.open.get(str(path))) is not None:
-            database.flush()
+        if (file := self._files.get(path)) is not None:
+            try:
+                file.sync()
+            except OSError:
+                self.recover(path)
+
+    def recover(self, path: Path) -> None:
+        if path not in self._recovering:
+            self._recovering.add(path)
+            asyncio.get_running_loop().call_later(RETRY_SECONDS, self._retry, path)
+
+    def _retry(self, path: Path) -> None:
+        self._recovering.remove(path)
+        self.ask(path)
 
     def worker(self) -> Worker:
         return _Worker(self._drive)
