@@ -35,6 +35,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from barrel_p2p.auth.endorsement import KEY_SIZE, MAX_LINKS, Chain, endorse
 from barrel_p2p.auth.endorsement_file import EndorsementFile
 from barrel_p2p.auth.fingerprint import PinVerdict, fingerprint, fingerprint_hex, fingerprint_words
+from barrel_p2p.auth.unflushed_pins import UnflushedPins
 from barrel_p2p.disk.files import (
     IF_LATER,
     make_backup_directory,
@@ -45,7 +46,6 @@ from barrel_p2p.disk.files import (
     require_private,
     restore_modes,
     sync_directory,
-    sync_file,
     unusable,
     write_atomic,
 )
@@ -279,6 +279,7 @@ class TrustStore:
         self._in_memory = in_memory
         self._used_at: dict[Atom, float] = {}  # of each pin that has no file, in place of the file's time
         self._lock = threading.RLock()  # ``pin`` and ``unpin`` wait for the disk, so programs call them in threads
+        self._unflushed = UnflushedPins(self._lock)
         restore_modes(Path(directory))  # a node with a cluster secret has no key store that does it
         make_private_directory(self.directory)
         self._load()
@@ -327,9 +328,11 @@ class TrustStore:
             self._pin(name, key, sync=False)
 
     def sync(self, name: Atom) -> None:
-        """Wait until the pin of ``name`` is on the disk."""
-        if not self._in_memory:
-            sync_file(self._path(name))
+        """Flush the pin of ``name``. If that fails, a thread writes the pin anew, until it succeeds or ``close``."""
+        self._unflushed.sync(self._path(name))
+
+    def close(self) -> None:
+        self._unflushed.close()
 
     def used(self, name: Atom) -> None:
         """Note that the node ``name`` is here, so that its pin stays. A derived key needs no pin any more."""
@@ -363,6 +366,7 @@ class TrustStore:
         """
         with self._lock:
             self._pin(name, key, sync=True)
+            self._unflushed.write_anew(self._path(Atom(name)))  # ``meet`` may have pinned the key.
 
     def _pin(self, name: str, key: bytes, *, sync: bool) -> None:
         atom = validate_node_name(name)
@@ -386,7 +390,7 @@ class TrustStore:
             path = self._path(atom)
             require_distinct(path)
             if not self._holds(path, key, atom):
-                write_atomic(path, key, sync=sync)
+                self._unflushed.create(path, key, sync=sync)
         self._pins[atom] = key
 
     def move(self, name: Atom, chain: Chain) -> None:
@@ -407,6 +411,7 @@ class TrustStore:
                 )
             if not self._in_memory:
                 write_atomic(self._path(name), new)
+                self._unflushed.discard(self._path(name))
             self._pins[name] = new
             _log.warning(
                 "%s has the new key %s, which the pinned key %s endorsed%s: the new key is pinned now",
@@ -429,6 +434,7 @@ class TrustStore:
                 if name_clash(self._path(atom)):
                     return False
                 remove_file(self._path(atom))
+                self._unflushed.discard(self._path(atom))
                 sync_directory(self.directory)
             self._used_at.pop(atom, None)
             known = self._pins.pop(atom, None) is not None or atom in self._damaged

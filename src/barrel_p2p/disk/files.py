@@ -75,6 +75,7 @@ def write_atomic(path: Path, data: bytes, *, private: bool = True, option: str =
     """Replace the content of a file. A crash at any point leaves the old file or the new one, complete.
 
     Without ``sync`` that is not true of a power failure. Then nobody waits for the disk.
+    If only the flush of the directory fails, the error comes although the file has its new content.
     """
     temporary = path.with_name(path.name[:240] + ".tmp")  # a file name has at most 255 bytes
     try:
@@ -149,11 +150,8 @@ def flush_path(path: Path) -> None:
         os.close(handle)
 
 
-def flush_directory(path: Path) -> None:
-    """Make renames and removals in ``path`` survive a power failure. Raises OSError if the disk fails.
-
-    Some file systems can't flush a directory at all. That is only a warning.
-    """
+def flush_if_possible(path: Path) -> None:
+    """Like ``flush_path``, but a file system that can't flush such a path at all gets only a warning."""
     try:
         flush_path(path)
     except FileNotFoundError:
@@ -165,23 +163,24 @@ def flush_directory(path: Path) -> None:
 
 
 def sync_file(path: Path) -> None:
-    """Make a file that was written without ``sync`` survive a power failure, or warn that the file system can't."""
-    _flush_or_warn(path)
-    sync_directory(path.parent)
+    """Make a file that was written without ``sync`` survive a power failure.
+
+    After an error, write the file anew. Linux has dropped its pages, so a second flush would succeed and save nothing.
+    """
+    _sync(path)
+    _sync(path.parent)
 
 
 def sync_directory(path: Path) -> None:
-    """Make renames and removals in ``path`` survive a power failure, or warn that the file system can't."""
-    _flush_or_warn(path)
+    """Make renames and removals in ``path`` survive a power failure."""
+    _sync(path)
 
 
-def _flush_or_warn(path: Path) -> None:
+def _sync(path: Path) -> None:
     try:
-        flush_path(path)
-    except FileNotFoundError:
-        pass  # it is gone again
+        flush_if_possible(path)
     except OSError as error:
-        _warn_once(path, error.strerror)
+        raise unusable(path, "flush", error) from None
 
 
 @functools.lru_cache(maxsize=64)

@@ -213,7 +213,8 @@ class Store:
         if not isinstance(data, bytes) or crc32(data) != checksum:
             raise StoreError(
                 f"could not read {self.path}: a row has a wrong checksum. Restore the file from a backup, or accept "
-                f"the loss and run this in the file with sqlite3: DELETE FROM rows WHERE id = x'{row.hex()}'",
+                "the loss, stop the node, and run this in the file with sqlite3: "
+                f"DELETE FROM rows WHERE id = x'{row.hex()}'",
                 corrupt=True,
             )
         return data

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from barrel_p2p.disk.database import LOG_LENGTH, Database, SqlError, close_without_checkpoint
-from barrel_p2p.disk.files import flush_directory, unusable
+from barrel_p2p.disk.files import flush_if_possible, unusable
 from barrel_p2p.disk.presence import Presence
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.support.platform import filesystem
@@ -142,7 +142,7 @@ class LocalFiles:
             self.close(checkpoint=False)  # Until here, the store can still be read.
             for file in sizes:
                 filesystem.replace(_mark_of(file), file)
-            flush_directory(self.path.parent)
+            flush_if_possible(self.path.parent)
         except OSError:
             for file in sizes:
                 self._mark(file)

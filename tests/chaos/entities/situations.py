@@ -140,17 +140,15 @@ async def two_hosts(cluster: Cluster, rng: Random) -> None:
 
 
 async def locked_file(cluster: Cluster, rng: Random) -> None:
-    """Another program holds the write lock, first while the host runs and then while it starts."""
+    """Another program holds the write lock while the host starts. A running host locks other programs out."""
     host = rng.choice(cluster.hosts)
+    cluster.phase(f"{host.name} is killed, and starts on locked files", without=[host])
+    await host.kill()
     with contextlib.ExitStack() as stack:
         for file in _files(host):
             other = sqlite3.connect(file, timeout=60, isolation_level=None, check_same_thread=False)
             stack.callback(other.close)
             await asyncio.to_thread(other.execute, "BEGIN IMMEDIATE")
-        cluster.phase(f"the files of {host.name} are locked")
-        await asyncio.sleep(LASTS)
-        cluster.phase(f"{host.name} is killed, and starts on locked files", without=[host])
-        await host.kill()
         await host.start()
         await asyncio.sleep(6)
     cluster.phase("the files are free")

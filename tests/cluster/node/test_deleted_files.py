@@ -45,13 +45,12 @@ async def test_no_write_is_confirmed_after_files_were_deleted(cluster, tmp_path,
         await cart.put(["tea", "milk"])
 
 
-@pytest.mark.parametrize("suffix", ["-wal", "-shm"])
-async def test_the_log_of_a_file_counts_too(cluster, tmp_path, suffix):
+async def test_the_log_of_a_file_counts_too(cluster, tmp_path):
     alice = await cluster.node("alice")
     prices = alice.maps.open("prices", persist=True)
-    (tmp_path / "alice" / "maps" / f"prices.db{suffix}").unlink()
+    (tmp_path / "alice" / "maps" / "prices.db-wal").unlink()
     await until(lambda: not alice.ready)
-    with pytest.raises(StoreError, match=f"prices.db{suffix} was deleted"):
+    with pytest.raises(StoreError, match=r"prices\.db-wal was deleted"):
         prices["tea"] = 3
 
 

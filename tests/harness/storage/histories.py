@@ -347,6 +347,18 @@ class Histories:
         await asyncio.sleep(self.rng.random() * RECOVERY)
         self.world.heal()
 
+    async def fail_flushes(self, host) -> None:
+        """Later saves must be on the disks, although their flushes would succeed on a file that has lost pages."""
+        self.others(host, "fail_flushes, then power off all, of")
+        failing = [host, *self.rng.sample(self.hosts, self.rng.randrange(len(self.hosts)))]
+        for one in failing:
+            one.disk.flush_fails = True
+        await asyncio.sleep(self.rng.random() * 3)
+        for one in failing:
+            one.disk.flush_fails = False
+        await self.settle()
+        await asyncio.gather(*(self.bounce(one, False, 1) for one in self.hosts))
+
     async def fill_disk(self, host) -> None:
         others = self.others(host, "fill_disk")
         host.disk.full = True
@@ -374,6 +386,7 @@ class Histories:
         *(kill, power_off, restart, replace_all, replace_contact, cut_off, block, cut_link, fill_disk, fail_machine)
         * 2,
         outage,
+        fail_flushes,
     )
 
     # --- several at once ----------------------------------------------------------------------------------------------
@@ -433,7 +446,7 @@ class Histories:
             case "block" | "freeze":
                 getattr(host, fault)(seconds)
                 await asyncio.sleep(seconds)
-            case "full" | "unreadable" | "delay":
+            case "full" | "unreadable" | "flush_fails" | "delay":
                 setattr(host.disk, fault, rng.random() if fault == "delay" else True)
                 await asyncio.sleep(seconds)
                 setattr(host.disk, fault, 0.0 if fault == "delay" else False)
@@ -455,6 +468,8 @@ class Histories:
             "power_off_machine",
             "join",
             "join",
+            "flush_fails",
+            "flush_fails",
         ),
         *("partition", "one_way", "cut_link", "block", "freeze", "full", "unreadable", "delay", "jump_clock"),
     )

@@ -336,7 +336,7 @@ async def test_members_among_many_clients_still_repair_each_other(world):
 
 
 async def churn(world, *, kills):
-    """Set, contest and cancel reminders while disks fill, and nodes come and go. Return how often each one fired."""
+    """Set, contest and cancel reminders while disks fail, and nodes come and go. Return how often each one fired."""
     fired, rng, wanted = Fired(), world.rng, []
 
     def app(node):
@@ -364,6 +364,10 @@ async def churn(world, *, kills):
                 seconds = rng.uniform(0, 6)
                 host.fill_disk(seconds)
                 await asyncio.sleep(seconds + 0.01)
+            if host.running and rng.random() < 0.5:
+                host.disk.flush_fails = True
+                await asyncio.sleep(rng.uniform(0, 6))
+                host.disk.flush_fails = False
             if host.running:
                 host.kill() if kills and rng.random() < 0.6 else await host.stop()
                 await asyncio.sleep(rng.choice([0, 1, 15]) * rng.random())

@@ -63,13 +63,13 @@ async def test_writers_share_the_next_flush_and_never_a_running_one(tmp_path, mo
     may_end = threading.Event()
     flushes = []
 
-    def slow_flush(path):
+    def slow_flush(descriptor):
         has_begun.set()
         flushes.append(may_end.wait(30))
 
     with closing(LocalDisk(tmp_path)) as disk, closing(disk.open("a.db", Format("maps", version=1))) as store:
         with full_thread_pool(), monkeypatch.context() as patch:
-            patch.setattr("barrel_p2p.disk.store.flush_path", slow_flush)
+            patch.setattr("barrel_p2p.support.platform.filesystem.flush", slow_flush)
             first = asyncio.create_task(disk.flush(store))
             await in_thread(has_begun.wait, 30)
             cancelled, *later = [asyncio.create_task(disk.flush(store)) for _ in range(50)]

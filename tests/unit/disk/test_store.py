@@ -58,7 +58,7 @@ def test_nobody_else_reads_the_files(tmp_path: Path, checkpoints: Checkpoints) -
         modes = {
             name: stat.S_IMODE((tmp_path / "maps" / name).stat().st_mode) for name in os.listdir(tmp_path / "maps")
         }
-        assert modes == {"m.db": 0o600, "m.db-wal": 0o600, "m.db-shm": 0o600}
+        assert modes == {"m.db": 0o600, "m.db-wal": 0o600}
         store.close()
     finally:
         os.umask(before)
@@ -233,9 +233,12 @@ def test_the_log_is_carried_over_by_a_thread_and_stays_bounded(
 def test_a_checkpoint_that_fails_is_told_once(
     tmp_path: Path, checkpoints: Checkpoints, caplog: pytest.LogCaptureFixture
 ) -> None:
+    store = Store.open(tmp_path / "maps" / "m.db", FORMAT, checkpoints)
+    (tmp_path / "maps").rename(tmp_path / "moved")
     for _ in range(2):
-        checkpoints.ask(tmp_path / "nowhere" / "m.db")
-        checkpoints._under_way[tmp_path / "nowhere" / "m.db"].result(10)
+        checkpoints.ask(store.path)
+        checkpoints._under_way[store.path].result(10)
+    store.close()
     assert len([record for record in caplog.records if "could not be copied" in record.message]) == 1
 
 

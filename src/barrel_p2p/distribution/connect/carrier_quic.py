@@ -148,6 +148,7 @@ class QuicCarrier(Carrier):
                 stack.callback(self._discovery.unpublish, self._name, self._published)
                 self._published = None
             if self._transport is not None:
+                stack.callback(self.trust.close)
                 stack.push_async_callback(self._transport.close)
             stack.push_async_callback(cancel_and_wait, self._keeping)
 

@@ -293,7 +293,8 @@ class StateFile:
         self._note_damage(batch)
         for key, version in batch.discarded:
             log.error(
-                "%s had two histories, and the shorter one is discarded. Its last state is kept in %s: "
+                "%s had two histories, and the shorter one is discarded. Its last state is kept in %s. "
+                "Query a copy of that file and its log: "
                 "SELECT data FROM discarded WHERE id = x'%s' AND version = x'%s'",
                 self._describe(key),
                 self.name,
@@ -355,7 +356,8 @@ class StateFile:
                     del self._outdated[serial]
                 log.warning(
                     "other hosts have forgotten deleted keys while this host was away, so its older states could bring "
-                    "such keys back. They are not merged, but set aside in %s: SELECT id, data FROM discarded",
+                    "such keys back. They are not merged, but set aside in %s. "
+                    "Query a copy of that file and its log: SELECT id, data FROM discarded",
                     self.name,
                 )
             return _Outcome(replies, batch=batch, loaded=loaded)

@@ -397,7 +397,8 @@ class Registers(PagedStore):
         names = ", ".join(sorted(self._machine.peers.names.get(voter_id, "?") for voter_id in voter_ids))
         return (
             f"the saved state is damaged on {names}, in {self._driver.file.name}. Bring the other hosts back, or "
-            f"accept the loss and run this in the file with sqlite3: DELETE FROM states WHERE id = x'{key.hex()}'"
+            "accept the loss, stop that node, and run this in the file with sqlite3: "
+            f"DELETE FROM states WHERE id = x'{key.hex()}'"
         )
 
     # --- steps --------------------------------------------------------------------------------------------------------
