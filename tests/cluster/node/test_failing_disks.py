@@ -13,6 +13,7 @@ import pytest
 from barrel_p2p import BarrelError, ConfigError, Entity, Node, StoreError, method
 from barrel_p2p.auth.keys import TrustStore
 from barrel_p2p.disk.checkpoints import Checkpoints
+from barrel_p2p.disk.files import flush_path
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.store import Store
 from barrel_p2p.term.types import Atom
@@ -147,10 +148,10 @@ async def a_store_that_closes_meanwhile_is_written_anew_when_it_opens():
     store.sync()
     with failing_flushes():
         write(store, range(10, 20))
-        size = os.path.getsize("disk/m.db")
+        size = os.stat("disk/m.db").st_size
         with pytest.raises(StoreError):
             store.close()
-        assert os.path.getsize("disk/m.db") == size, "no checkpoint has copied from the failed log"
+        assert os.stat("disk/m.db").st_size == size, "no checkpoint has copied from the failed log"
         with pytest.raises(ConfigError, match="failed flush"):
             open_store()
     store = open_store()
@@ -184,7 +185,7 @@ async def a_pin_never_becomes_zeros():
         with pytest.raises(ConfigError):
             trust.pin(bob, key)
     eventually(lambda: list(trust.directory.glob("*.pub")))
-    run("sync -f disk")
+    flush_path(trust.directory)  # The thread may be between the rename and this flush.
     lose_power()
     assert TrustStore(Path("after/keys")).pins() == {bob: key}
 

@@ -72,7 +72,7 @@ async def test_a_file_takes_no_write_until_it_is_written_anew_and_keeps_the_unfl
     host.disk.flush_fails = True
     assert await write_and_flush(host, {"tea": 2, "jam": None}) == "refused"
     with pytest.raises(StoreError, match="written anew"):
-        await host.run(orders(host).put, "milk", 1)
+        await host.run(orders(host).update, {"milk": 1})
     host.disk.flush_fails = False
     await asyncio.sleep(2)
     host.power_off()
