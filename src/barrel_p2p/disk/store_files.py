@@ -5,8 +5,8 @@ each file for as long as it is open, and also learns of a failure that one of SQ
 
 A file whose flush has failed gets a *mark*: an empty file ``<name>-new``. The mark outlives the process, as do the
 pages that only seem to be on the disk. ``rewrite`` copies the file into its mark, flushes the copy, and renames it.
-The copy has the same bytes, so the store is whole at each step. Writing the pages again in place wouldn't do, because
-ext4 can still count their blocks as unwritten, and then reads zeros.
+The copy has the same bytes, so the store is whole at each step. A new file doesn't depend on what a file system
+makes of the blocks of a failed write.
 """
 
 from __future__ import annotations

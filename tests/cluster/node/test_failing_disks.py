@@ -135,7 +135,9 @@ async def a_database_whose_checkpoint_has_failed_is_written_anew():
     with failing_flushes():
         store.checkpoint()
         assert store.needs_recovery
+    failed = os.stat("disk/m.db")
     store.checkpoint()
+    assert not os.path.samestat(failed, os.stat("disk/m.db"))
     write(store, range(100, 110))  # These overwrite the log.
     store.sync()
     assert after_a_power_failure() == list(range(110))
