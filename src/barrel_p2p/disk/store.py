@@ -294,7 +294,7 @@ class Store:
         if writes:
             self._require_presence()
             if self.needs_recovery:
-                raise self._unflushed("write", self._file.failure or OSError(errno.EIO, os.strerror(errno.EIO)))
+                raise self._unflushed("write", self._file.failure or OSError(errno.EIO, "Input/output error"))
         try:
             yield self._database
         except SqlError as error:

@@ -116,7 +116,7 @@ class LocalFiles:
                 failure = error
             if not TELLS_EACH_DESCRIPTOR:
                 self._mark(file)
-                failure = failure or OSError(errno.EIO, os.strerror(errno.EIO))
+                failure = failure or OSError(errno.EIO, "Input/output error")
         if failure is not None:
             raise failure
 
@@ -202,7 +202,7 @@ def _copy(source: Path, target: Path, size: int) -> None:
     """Write and flush up to ``size`` bytes. The system's own copy could share the blocks of the source."""
     usage = shutil.disk_usage(target.parent)
     if usage.total and usage.free < size:  # Each attempt would fill the disk for everybody.
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        raise OSError(errno.ENOSPC, "No space for a copy")
     with open(_open_emptied(target), "wb") as copy:
         if size:
             with open(filesystem.open_to_read(source), "rb") as original:

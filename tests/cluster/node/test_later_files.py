@@ -205,7 +205,8 @@ def save_on(directory: Path, *names):
             await call(entity(KIND, key), ("save", key), timeout=30)
         await until(lambda: all(stored(name) == len(KEYS) for name in names), 30)
         for name in names:
-            execute(directory / name / STATES, f"VACUUM INTO '{directory / name}.db'")
+            with closing(Database(directory / name / STATES)) as file:
+                file.execute("VACUUM INTO ?", f"{directory / name}.db")
 
     run(save, directory)
     for name in names:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NoReturn
@@ -175,7 +174,7 @@ class _Files:
         if self._drive.flush_fails or self._drive.unreadable or database.has_failed_flush:
             database.has_failed_flush = False
             self._drive.marked.add(self._name)
-            raise _os_error(errno.EIO)
+            raise OSError(errno.EIO, "I/O error")
         database.flush()
 
     def check(self) -> None:
@@ -185,9 +184,9 @@ class _Files:
     def rewrite(self) -> None:
         drive, name = self._drive, self._name
         if drive.flush_fails or drive.unreadable or self._run != drive.run:
-            raise _os_error(errno.EIO)
+            raise OSError(errno.EIO, "I/O error")
         if drive.full:
-            raise _os_error(errno.ENOSPC)
+            raise OSError(errno.ENOSPC, "No space for a copy")
         self.close(checkpoint=False)
         content = (drive.flushed if name in drive.torn else drive.cached).get(name, b"")
         drive.cached[name] = drive.flushed[name] = content
@@ -198,10 +197,6 @@ class _Files:
         database, self._database = self._database, None
         if database is not None:
             database.close()
-
-
-def _os_error(code: int) -> OSError:
-    return OSError(code, os.strerror(code))
 
 
 class SimulatedDisk(Checkpoints):
