@@ -274,12 +274,14 @@ class TrustStore:
         self.prefers_derived = False
         self.vouches_for: Callable[[Atom, bytes], bool] = lambda name, key: False
         self.directory = Path(directory) / "trusted"
-        self._pins: dict[Atom, bytes] = {}  # until ``unpin`` or ``MAX_PINS``; the longest unused first
+        self._pins: dict[Atom, bytes] = {}  # until ``unpin`` or ``MAX_PINS``
         self._damaged: set[str] = set()  # names with an unreadable file at the start, until ``unpin``
+        self._moved_from: dict[Atom, bytes] = {}  # the key in the file of a pin that has moved, until ``save``
         self._in_memory = in_memory
-        self._used_at: dict[Atom, float] = {}  # of each pin that has no file, in place of the file's time
+        self._used_at: dict[Atom, float] = {}  # of each pin; the longest unused first
         self._lock = threading.RLock()  # ``pin`` and ``unpin`` wait for the disk, so programs call them in threads
         self._unflushed = UnflushedPins(self._lock)
+        self._tables = threading.Lock()  # Nobody holds it while waiting for the disk, so the event loop may take it.
         restore_modes(Path(directory))  # a node with a cluster secret has no key store that does it
         make_private_directory(self.directory)
         self._load()
@@ -314,7 +316,7 @@ class TrustStore:
     def meet(self, name: Atom, key: bytes) -> None:
         """Pin the key of a node that was here for the first time. A full store forgets an unused pin for it.
 
-        This doesn't wait for the disk. The pin survives a power failure after ``sync``, which any thread may call.
+        This doesn't wait for a flush. The pin survives a power failure after ``sync``, which any thread may call.
 
         Raises:
             AuthError, ConfigError: As for ``pin``.
@@ -339,22 +341,22 @@ class TrustStore:
         with self._lock:
             if name in self._pins and self._is_derived(name, self._pins[name]):
                 self.unpin(name)
-            key = self._pins.pop(name, None)
-            if key is not None:
-                self._pins[name] = key
-                self._mark_used(name)
+            if name not in self._pins:
+                return
+            self._mark_used(name)
+            if not self._in_memory and _last_use(self._path(name)) < time.time() - DAY:
+                with contextlib.suppress(OSError):  # such as a read-only directory
+                    os.utime(self._path(name))
 
     def _mark_used(self, name: Atom) -> None:
-        if self._in_memory:
+        with self._tables:
+            self._used_at.pop(name, None)
             self._used_at[name] = time.time()
-        elif _last_use(self._path(name)) < time.time() - DAY:
-            with contextlib.suppress(OSError):  # such as a read-only directory
-                os.utime(self._path(name))
 
     def _unused(self) -> Atom | None:
         """The node that was away for the longest time, if its pin may make room for another."""
-        name = next(iter(self._pins))
-        used_at = self._used_at.get(name) or _last_use(self._path(name))
+        with self._tables:
+            name, used_at = next(iter(self._used_at.items()))
         return name if used_at < time.time() - UNUSED_DAYS * DAY else None
 
     def pin(self, name: str, key: bytes) -> None:
@@ -384,24 +386,25 @@ class TrustStore:
             )
         if len(atom) > MAX_NAME_ON_DISK:
             raise ConfigError(f"the name {atom[:60]}... is too long to pin: use at most {MAX_NAME_ON_DISK} characters")
-        if self._in_memory:
-            self._mark_used(atom)
-        else:
+        if not self._in_memory:
             path = self._path(atom)
             require_distinct(path)
             if not self._holds(path, key, atom):
                 self._unflushed.create(path, key, sync=sync)
-        self._pins[atom] = key
+        self._mark_used(atom)
+        with self._tables:
+            self._pins[atom] = key
 
     def move(self, name: Atom, chain: Chain) -> None:
-        """Pin the key that the pinned key endorses. The caller has verified ``chain`` (``auth.endorsement.follow``).
+        """Pin the key that the pinned key endorses, in memory. ``save`` must follow.
+
+        The caller has verified ``chain`` (``auth.endorsement.follow``).
 
         Raises:
             AuthError: The pin has changed meanwhile.
-            ConfigError: The pin could not be written. The old pin stays in force.
         """
-        with self._lock:
-            old, new = chain[0].old, chain[-1].new
+        old, new = chain[0].old, chain[-1].new
+        with self._tables:
             pinned = self._pins.get(name)
             if pinned == new:
                 return
@@ -409,18 +412,36 @@ class TrustStore:
                 raise AuthError(
                     "key_mismatch", f"the pin of {name} changed during the check of its new key: try again", name
                 )
-            if not self._in_memory:
-                write_atomic(self._path(name), new)
-                self._unflushed.discard(self._path(name))
             self._pins[name] = new
-            _log.warning(
-                "%s has the new key %s, which the pinned key %s endorsed%s: the new key is pinned now",
-                name,
-                fingerprint(new),
-                fingerprint(old),
-                f" through {len(chain)} changes" if len(chain) > 1 else "",
-                extra={"peer": name},
-            )
+            self._moved_from.setdefault(name, old)
+        _log.warning(
+            "%s has the new key %s, which the pinned key %s endorsed%s: the new key is pinned now",
+            name,
+            fingerprint(new),
+            fingerprint(old),
+            f" through {len(chain)} changes" if len(chain) > 1 else "",
+            extra={"peer": name},
+        )
+
+    def save(self, name: Atom) -> None:
+        """Write a pin that has moved.
+
+        Raises:
+            ConfigError: The pin could not be written. The old pin is in force again.
+        """
+        with self._lock:
+            with self._tables:
+                key, old = self._pins.get(name), self._moved_from.pop(name, None)
+            if key is None or old is None or self._in_memory:
+                return
+            try:
+                write_atomic(self._path(name), key)
+            except ConfigError:
+                with self._tables:
+                    self._pins[name] = old
+                    self._moved_from.pop(name, None)
+                raise
+            self._unflushed.discard(self._path(name))
 
     def unpin(self, name: str) -> bool:
         """Forget the key of ``name``, and return whether one was pinned. In tofu mode its next key is then accepted.
@@ -436,8 +457,9 @@ class TrustStore:
                 remove_file(self._path(atom))
                 self._unflushed.discard(self._path(atom))
                 sync_directory(self.directory)
-            self._used_at.pop(atom, None)
-            known = self._pins.pop(atom, None) is not None or atom in self._damaged
+            with self._tables:
+                known = self._pins.pop(atom, None) is not None or atom in self._damaged
+                self._used_at.pop(atom, None)
             self._damaged.discard(atom)
             return known
 
@@ -447,7 +469,7 @@ class TrustStore:
 
     def pins(self) -> dict[Atom, bytes]:
         """Return a copy of all pins, sorted by name."""
-        with self._lock:
+        with self._tables:
             return dict(sorted(self._pins.items()))
 
     @staticmethod
@@ -487,6 +509,7 @@ class TrustStore:
                 data, problem = None, str(error)
             if data is not None and len(data) == KEY_SIZE:
                 self._pins[Atom(name)] = data
+                self._used_at[Atom(name)] = _last_use(path)
             else:  # if we skipped it, tofu would accept any key for this name: the pin would change in silence
                 self._damaged.add(name)
                 text = "the pin %s is damaged (%s): refusing %s until it is restored or removed. %s"

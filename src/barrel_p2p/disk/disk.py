@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future
+from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
+from weakref import WeakSet
 
 from barrel_p2p.disk.checkpoints import Checkpoints
 from barrel_p2p.disk.directory import LOCK_FILE
@@ -61,7 +63,7 @@ class Disk(Protocol):
         """Return a new worker. A store that a worker has opened belongs to that worker."""
 
     def is_full(self) -> bool:
-        """Whether a store has found the disk full, and there is no room yet."""
+        """Whether a store has found the disk full, and the last look of ``watch`` has found no room."""
 
     def watch(self, changed: Callable[[str | None], None]) -> None:
         """Refuse all writes while a file is gone, until ``close``. ``changed`` gets the reason, and None at its end."""
@@ -79,7 +81,9 @@ class LocalDisk:
         self._reserve = Reserve(directory)
         self._presence = Presence()
         self._presence.add(directory / LOCK_FILE)
-        self._next_look: asyncio.TimerHandle | None = None
+        self._next_look: asyncio.TimerHandle | asyncio.Future[None] | None = None
+        self._watcher = OrderedExecutor("barrel_p2p-watch")
+        self._workers: WeakSet[OrderedExecutor] = WeakSet()  # The thread of an executor keeps it alive.
         self._flusher = OrderedExecutor("barrel_p2p-flush")
         self._flushes: dict[Path, Future[None]] = {}  # the latest of each store
         self._announced: dict[str, str] = {}  # the names that ``refuse_later`` has passed, by their lower case
@@ -132,25 +136,39 @@ class LocalDisk:
         await asyncio.shield(asyncio.wrap_future(flush))
 
     def worker(self) -> Worker:
-        return LocalWorker()
+        worker = LocalWorker()
+        self._workers.add(worker.functions)
+        return worker
 
     def is_full(self) -> bool:
-        if self._reserve.is_short:
-            self._reserve.take()
         return self._reserve.is_short
 
     def watch(self, changed: Callable[[str | None], None]) -> None:
         self._next_look = asyncio.get_running_loop().call_later(WATCH_S, self._look, changed)
 
     def _look(self, changed: Callable[[str | None], None]) -> None:
-        self.watch(changed)
-        before = self._presence.loss
+        """Even a look at a name waits for a file server that is away."""
+        looked = partial(self._looked, changed, self._presence.loss)
+        look = self._next_look = asyncio.wrap_future(self._watcher.submit(self._check))
+        look.add_done_callback(looked)
+        make_way(look.done)
+
+    def _check(self) -> None:
         self._presence.check()
-        if self._presence.loss != before:
-            changed(self._presence.loss)
+        if self._reserve.is_short:
+            self._reserve.take()
+
+    def _looked(self, changed: Callable[[str | None], None], before: str | None, look: asyncio.Future[None]) -> None:
+        if look is self._next_look:
+            self.watch(changed)
+            if self._presence.loss != before:
+                changed(self._presence.loss)
 
     def close(self) -> None:
         if self._next_look is not None:
             self._next_look.cancel()
+            self._next_look = None
+        for executor in [self._watcher, *self._workers]:
+            executor.shutdown()
         self._checkpoints.stop()
         self._reserve.close()

@@ -17,7 +17,7 @@ import errno
 import glob
 import logging
 import os
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Generator, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 from zlib import crc32
@@ -196,6 +196,11 @@ class Store:
         except SqlError as error:
             raise self._failed("read", error) from None
 
+    def prefetch(self) -> None:
+        """Read all rows into the cache of the system without the GIL, which ``rows`` holds while it waits."""
+        with contextlib.suppress(SqlError):  # ``rows`` meets the same error, and reports it.
+            self._database.execute("SELECT length(max(data)) FROM rows")
+
     def get(self, row: bytes) -> bytes | None:
         """Return the data of a row. None: there is no such row.
 
@@ -256,7 +261,7 @@ class Store:
             self.ration(adds=adds)
             self._file.write(script)
 
-    def migrate(self, steps: Iterable[Step]) -> Iterator[None]:
+    def migrate(self, steps: Iterable[Step]) -> Generator[None]:
         """Bring the file to the present layout and version. This yields after each step, so that other work can run.
 
         All steps are one transaction. The file keeps its old rows and its old version if the process is killed, if a

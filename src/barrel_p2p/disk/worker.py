@@ -27,23 +27,29 @@ class Worker(Protocol):
     async def run(self, work: Callable[..., Result], *args: Any) -> Result:
         """Call a function. It needs the GIL after each system call, so this is for rare work."""
 
+    async def run_unflushed(self, work: Callable[..., Result], *args: Any) -> Result:
+        """Like ``run``, for work that the cache of the system usually takes. Only a simulated disk tells them apart."""
+
     def execute(self, database: Database, script: Sequence[Statement]) -> Awaitable[list[Outcome]]:
         """Do ``Database.run`` without the GIL. It wakes the event loop once. Raises StoreError if it can't begin."""
 
-    def close(self) -> None: ...
+    def close(self) -> None:
+        """Take no more work. The work of a cancelled task goes on, and only the end of the disk waits for it."""
 
 
 class LocalWorker:
     """The ``Worker`` of a real node. Its two threads start when they get work."""
 
     def __init__(self) -> None:
-        self._functions = OrderedExecutor("barrel_p2p-disk")
+        self.functions = OrderedExecutor("barrel_p2p-disk")
         self._scripts: _Scripts | None = None
 
     async def run(self, work: Callable[..., Result], *args: Any) -> Result:
-        result = asyncio.get_running_loop().run_in_executor(self._functions, work, *args)
+        result = asyncio.get_running_loop().run_in_executor(self.functions, work, *args)
         make_way(result.done)
         return await asyncio.shield(result)  # The work may be the cleanup of a cancelled task.
+
+    run_unflushed = run
 
     def execute(self, database: Database, script: Sequence[Statement]) -> Awaitable[list[Outcome]]:
         if self._scripts is None:
@@ -55,7 +61,7 @@ class LocalWorker:
         return self._scripts.submit(database, script)
 
     def close(self) -> None:
-        self._functions.shutdown()
+        self.functions.shutdown(wait=False)
         scripts, self._scripts = self._scripts, None
         if scripts is not None:
             scripts.close()

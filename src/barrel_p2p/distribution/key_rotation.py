@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
 from barrel_p2p.auth.endorsement import Broken, Chain, decode_chain, encode_chain, follow
@@ -49,19 +50,25 @@ class KeyRotation(PeerListener):
         if self._carrier is not None:
             signals_in.deliver_to(NAME, self._received)
 
-    def rotate_identity(self) -> None:
-        self._quic().rotate_identity()
-        for channel in self._connections.channels.values():
-            self._tell(channel)
+    async def rotate_identity(self) -> None:
+        """A cancellation stops neither the change nor its announcement."""
+        rotation = self._quic().rotate_identity()
+        rotation.add_done_callback(self._tell_all)
+        await asyncio.shield(rotation)
 
-    def rotate_certificate(self) -> None:
-        self._quic().rotate_certificate()
+    def _tell_all(self, rotation: asyncio.Future[None]) -> None:
+        if rotation.exception() is None:
+            for channel in self._connections.channels.values():
+                self._tell(channel)
+
+    async def rotate_certificate(self) -> None:
+        await self._quic().rotate_certificate()
         log.info("%s has a new TLS certificate", self._runtime.name)
 
     def peer_up(self, channel: Channel) -> None:
         keys = None if self._carrier is None else self._carrier.keys
         if keys is not None and channel.public_key is not None:
-            self._quic().trust.used(channel.name)
+            self._quic().pin_writer.used(channel.name)
             if self._marker is None:
                 self._mark_pins()
         if keys is not None and channel.proven is not None and channel.proven.own_key not in (b"", keys.public_key):
@@ -77,7 +84,7 @@ class KeyRotation(PeerListener):
     def _mark_pins(self) -> None:
         for channel in self._connections.channels.values():
             if channel.public_key is not None:
-                self._quic().trust.used(channel.name)
+                self._quic().pin_writer.used(channel.name)
         timers = self._runtime.timers  # they end with the node
         if self._marker is not None:
             timers.pop(self._marker, None)
@@ -146,7 +153,7 @@ class KeyRotation(PeerListener):
             way = follow(chain, name, pinned=pinned, presented=presented, wall_ms=wall_ms())
             if isinstance(way, Broken):
                 return f"its endorsement does not count: {way.why}"
-            self._quic().trust.move(name, way)
+            self._quic().pin_writer.move(name, way).add_done_callback(partial(_report_refusal, name))
         except (BarrelError, ValueError) as error:
             return str(error)
         return None
@@ -163,6 +170,11 @@ class KeyRotation(PeerListener):
         if self._carrier is None:
             raise ConfigError(f"{self._runtime.name} has no keys to change: its carrier is inet_tcp or inet_tls")
         return self._carrier
+
+
+def _report_refusal(peer: Atom, saving: asyncio.Future[None]) -> None:
+    if (error := saving.exception()) is not None:
+        _warn(peer, str(error))
 
 
 def _warn(peer: Atom, why: str) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Never
 
+from barrel_p2p.disk.jobs import take, take_now
 from barrel_p2p.errors import MapClosed
 from barrel_p2p.maps.map import PREFIX, ReplicatedMap
 from barrel_p2p.maps.service import ANTI_ENTROPY_MS, MAX_VALUE_BYTES, MapOptions, MapsService, Validator
@@ -99,8 +100,7 @@ class Maps:
         if known is not None and options in (known[1], MapOptions()):  # a read, which any thread may make
             return known[0]
         runtime_of(self._runtime)  # checks the thread
-        for _ in self._service.steps_to_open(atom, options):
-            pass
+        take_now(self._service.steps_to_open(atom, options))
         return self._service.opened[atom][0]
 
     async def aopen(self, name: str, *misplaced: Never, **options: Any) -> ReplicatedMap:
@@ -111,7 +111,7 @@ class Maps:
             sessions = await node.maps.aopen("sessions", persist=True)
 
         It returns at the latest ten seconds after the map was opened, so a node that is cut off goes on with the data
-        that it has. ``synced`` waits without a limit. A large file is read in steps, which don't block the event loop.
+        that it has. ``synced`` waits without a limit. The event loop doesn't wait for the disk.
 
         Raises:
             ConfigError: As for ``open``.
@@ -125,8 +125,7 @@ class Maps:
         checked = MapOptions(**options)
         if not self._service.is_stopped:
             await self._service.status.require_and_wait(f"it can't get the map {atom}")
-        for _ in self._service.steps_to_open(atom, checked):
-            await asyncio.sleep(0)
+        await take(self._service.steps_to_open(atom, checked))
         await self._service.await_catch_up(atom)
         if atom not in self._service.opened:
             raise MapClosed(f"the map {atom} was closed while it was being opened")

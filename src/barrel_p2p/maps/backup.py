@@ -52,7 +52,8 @@ class MapBackup:
         kept = 0
         differing = []
         keeps_stamps = self._expired_everywhere() is not None
-        with self._map._batch():
+        assert self._map._file is not None
+        with self._map._file.in_background():
             for encoded, data in entries:
                 key = self._codec.decode(encoded)
                 value, is_former, stamp = self._read(data)
@@ -99,5 +100,5 @@ class MapBackup:
 
     async def flush(self) -> None:
         assert self._map._file is not None
-        self._map._file.complete()
+        await self._map._file.complete()
         await self._map._file.sync()

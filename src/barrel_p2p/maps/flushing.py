@@ -174,10 +174,10 @@ class Flushing:
             silent = []
             refusing = None
             disk_failure = None
-            for member in self._syncing.sources.members(self._name):
+            for member in sorted(self._syncing.sources.members(self._name), key=self._files.late.__contains__):
                 if refusing is not None and not self._syncing.sources.is_near(member):
                     continue  # Members have the same options, so one more refusal isn't worth a dial.
-                self._obstacle = f"{member} doesn't answer"
+                self._obstacle = f"{member} doesn't answer, or its disk hangs"
                 with self._syncing.waiting_for(member):
                     outcome = await self._ask(member, pending, removals)
                 if not pending:
@@ -204,9 +204,9 @@ class Flushing:
             await self._syncing.wait_for_change(self._name, self._replica, delay)
 
     async def _confirm_by_own_file(self, file: MapFile, pending: Pending) -> None:
-        self._obstacle = "the disk of this node is slow"
+        self._obstacle = "the disk of this node is slow, or hangs"
         try:
-            file.complete()
+            await file.complete()
             await file.sync()
         except StoreError as error:
             raise FlushError(f"the writes to the map {self._name} aren't on the disk: {error}", "refused") from None

@@ -667,7 +667,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         if self._unexpired is not None:
             self._unexpired.close()
         self._view = self._live = _Closed(self.name, by_stop=by_stop)
-        if self._file is not None:
+        if self._file is not None and not by_stop:  # A stop closes the files without blocking.
             self._file.close()
 
     def _end_replica(self) -> None:

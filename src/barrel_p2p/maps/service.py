@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Generator, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable
+from contextlib import AsyncExitStack, closing, suppress
 from contextvars import Context
 from functools import partial
 from hashlib import sha256
@@ -20,6 +20,7 @@ from barrel_p2p.copies.holders import Name
 from barrel_p2p.copies.service import Copies
 from barrel_p2p.copies.sharing import Copy, Storage
 from barrel_p2p.copies.syncing import CATCH_UP_S
+from barrel_p2p.disk.jobs import Job, Steps
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import ConfigError, NotConnected
@@ -51,6 +52,7 @@ log = logging.getLogger("barrel_p2p.maps")
 ANTI_ENTROPY_MS: Final = 30_000  # as in the Erlang library
 MAX_VALUE_BYTES: Final = 1 << 20  # each value travels through every node in one piece
 AOPEN_S: Final = 10.0  # as long as a client waits for its contacts
+LOOK_S: Final = 1.0  # for the list of the files; well below the time that a backup waits for a node
 LAST_WRITES_S: Final = 4.0  # for what processes write as they end; a part of ``CLOSING_S`` in ``node/stop/steps.py``
 
 #: The reasons for which a copy refuses the entries of other nodes.
@@ -117,7 +119,7 @@ class MapsService(NodeService):
         self._context = context
         self._replication = replication
         self.opened: dict[Atom, tuple[ReplicatedMap, MapOptions]] = {}
-        self._opening: dict[Atom, tuple[Generator[None, None, None], MapOptions]] = {}  # with their remaining steps
+        self._opening: dict[Atom, tuple[Steps[None], MapOptions]] = {}  # with their remaining steps
         self._catching_up: dict[Atom, asyncio.Task[None]] = {}
         self._insisting: dict[Atom, asyncio.Task[None]] = {}  # after those have given up, until the map is closed
         self._awaited_until: dict[Atom, float] = {}  # by ``aopen``
@@ -134,7 +136,9 @@ class MapsService(NodeService):
         self._started_ms = context.wall_ms()
         self._has_closed_a_map = False
         self.syncing = copies.syncing
-        self._file_checks = FileChecks(context, self._complete_file)
+        self.file_checks = FileChecks(context, self._find_file)
+        self._is_looking = False  # at the folder of the maps
+        self._stored = self._list_files()
         self.deletions = Deletions(context, membership, self._holders)
         self.is_stopped = False
         self._erlang_copies = ErlangCopies(context, membership, self._holders, self._replicas)
@@ -145,7 +149,7 @@ class MapsService(NodeService):
 
     # --- opening and closing ------------------------------------------------------------------------------------------
 
-    def steps_to_open(self, name: Atom, options: MapOptions) -> Iterable[None]:
+    def steps_to_open(self, name: Atom, options: MapOptions) -> Iterable[Job | None]:
         """Callers that open a map at the same time share its steps."""
         known = self.opened.get(name) or self._opening.get(name)
         if known is None:
@@ -160,7 +164,7 @@ class MapsService(NodeService):
             return chain(self._remaining_steps(name), self._replace_validator(name, known[1], options))
         return self._remaining_steps(name)
 
-    def _remaining_steps(self, name: Atom) -> Iterable[None]:
+    def _remaining_steps(self, name: Atom) -> Iterable[Job | None]:
         return self._opening[name][0] if name in self._opening else ()
 
     def _replace_validator(self, name: Atom, old: MapOptions, new: MapOptions) -> Iterable[None]:
@@ -171,7 +175,7 @@ class MapsService(NodeService):
             opened._state.validator = new.validator
             self.opened[name] = opened, new
 
-    def _make(self, name: Atom, options: MapOptions) -> Generator[None, None, None]:
+    def _make(self, name: Atom, options: MapOptions) -> Steps[None]:
         try:
             if not self._is_node_ready():
                 self._awaited[name] = None
@@ -183,6 +187,8 @@ class MapsService(NodeService):
             if options.persist:
                 file = MapFile(self._context, _file_name(name), MAP_FORMAT, state)
                 yield from file.load()
+                if isinstance(self._stored, set):
+                    self._stored.add(stored_name(name))
             undelivered = list(self._copies.delivery.take_back(name))
             opened = ReplicatedMap(
                 self._context,
@@ -192,7 +198,7 @@ class MapsService(NodeService):
                 file,
                 options.anti_entropy_ms,
                 self.syncing,
-                self._file_checks,
+                self.file_checks,
                 lambda: self._joining.is_only_member,
             )
             self.opened[name] = opened, options
@@ -283,6 +289,8 @@ class MapsService(NodeService):
     def delete(self, name: Atom) -> bool:
         self.close(name)
         had_file = self._context.disk.delete(_file_name(name))
+        if isinstance(self._stored, set):
+            self._stored.discard(stored_name(name))
         if had_file and not self._context.is_client:
             self.deletions.add(name)
         return had_file
@@ -292,9 +300,29 @@ class MapsService(NodeService):
         return sorted(str(name) for name, (_, options) in self.opened.items() if options.persist)
 
     def only_on_disk(self) -> list[str]:
-        """The ``stored_name`` of each map that has a file here, but is not open with it."""
-        names = [unquote(file.removesuffix(".db")) for file in self._context.disk.names("maps") if file.endswith(".db")]
-        return sorted(set(names) - set(map(stored_name, self.persistent())))
+        """The ``stored_name`` of each map that has a file here, but is not open with it. Raises OSError."""
+        if isinstance(self._stored, OSError):
+            raise OSError(*self._stored.args)
+        return sorted(self._stored - set(map(stored_name, self.persistent())))
+
+    async def look_at_disk(self) -> None:
+        """Let ``only_on_disk`` see what an operator has done to the files. A disk that hangs changes nothing."""
+        if self._is_looking:
+            return
+        self._is_looking = True
+        with suppress(TimeoutError), closing(self._context.disk.worker()) as worker:
+            async with self._context.timeout(LOOK_S):
+                stored = await worker.run_unflushed(self._list_files)
+            self._stored = stored if isinstance(stored, OSError) else stored | set(map(stored_name, self.persistent()))
+
+    def _list_files(self) -> set[str] | OSError:
+        try:
+            files = self._context.disk.names("maps")
+        except OSError as error:
+            return error
+        finally:
+            self._is_looking = False
+        return {unquote(file.removesuffix(".db")) for file in files if file.endswith(".db")}
 
     # --- readiness ----------------------------------------------------------------------------------------------------
 
@@ -379,11 +407,9 @@ class MapsService(NodeService):
             opened._set_ttl(longest)
             opened._replica.tell(WriterReturned(self._context.name))  # It may want keys that it has refused.
 
-    def _complete_file(self, name: Atom) -> bool:
+    def _find_file(self, name: Atom) -> tuple[bool, MapFile | None]:
         opened, _ = self.opened.get(name, (None, None))
-        if opened is not None and opened._file is not None:
-            opened._file.complete()
-        return opened is not None
+        return (False, None) if opened is None else (True, opened._file)
 
     def _view_changed(self, what: Notification) -> None:
         if isinstance(what, Left):
@@ -401,9 +427,15 @@ class MapsService(NodeService):
             await self._copies.drain(LAST_WRITES_S)
         finally:
             self.is_stopped = True
-            for name in [*self.opened, *self._opening]:
-                self.close(name, delivers=False)
-            self._refusals.close()
+            async with AsyncExitStack() as stack:  # takes each step even if another one fails or is cancelled
+                stack.push_async_callback(self.file_checks.stop)
+                stack.push_async_callback(self.deletions.close)
+                for opened, _ in self.opened.values():
+                    if opened._file is not None:
+                        stack.push_async_callback(opened._file.aclose)
+                for name in [*self.opened, *self._opening]:
+                    self.close(name, delivers=False)
+                self._refusals.close()
 
 
 def stored_name(name: str) -> str:

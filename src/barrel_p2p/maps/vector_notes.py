@@ -39,6 +39,7 @@ class VectorNotes:
         # The checksum of each day's note in the file, and of each archive. None: it is from an earlier run.
         self._day_sums: Mapping[str, int | None] = {}
         self._checksums: list[int] | None = None
+        self._after_write: tuple[list[int] | None, Mapping[str, int | None]] = None, {}
 
     def read(self) -> Any:
         """Return the vector in the file, or None. This comes before the first ``changes``.
@@ -81,9 +82,12 @@ class VectorNotes:
         return [(VECTOR_NOTE, self._codec.encode(vector)), *self._changed_days()]
 
     def _changed_days(self) -> Iterator[tuple[str, bytes | None]]:
-        if self._checksums == self._present_checksums():
+        checksums = self._present_checksums()
+        if self._checksums == checksums:
+            self._after_write = checksums, self._day_sums
             return
         days = self._present_days()
+        self._after_write = checksums, {name: archive.sums[day] for name, (archive, day) in days.items()}
         for name, (archive, day) in days.items():
             if self._day_sums.get(name) != archive.sums[day]:
                 yield name, self._codec.encode(write_vector(self._state.seen.rows(archive.of_days([day]))))
@@ -91,9 +95,7 @@ class VectorNotes:
 
     def written(self) -> None:
         """The result of ``changes`` is in the file now."""
-        if self._checksums != self._present_checksums():
-            self._checksums = self._present_checksums()
-            self._day_sums = {name: archive.sums[day] for name, (archive, day) in self._present_days().items()}
+        self._checksums, self._day_sums = self._after_write
 
     def _present_checksums(self) -> list[int]:
         return [archive.checksum for archive in self._archives.values()]

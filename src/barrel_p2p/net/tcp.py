@@ -18,6 +18,7 @@ import logging
 import socket
 from collections import Counter
 from collections.abc import Callable
+from typing import Protocol
 
 from barrel_p2p import _native
 from barrel_p2p.errors import NotConnected
@@ -28,6 +29,7 @@ from barrel_p2p.net.transport import NO_DESCRIPTOR, Transport, cannot_bind, list
 from barrel_p2p.options import Options
 from barrel_p2p.support.platform.forks import keep_from_children, keep_loop_from_children
 from barrel_p2p.support.platform.sockets import error_text
+from barrel_p2p.support.tasks import start_task
 
 log = logging.getLogger("barrel_p2p.tcp")
 
@@ -41,6 +43,13 @@ TURNED_AWAY = {
 NO_DESCRIPTOR_PAUSE = 1.0  # seconds; to give the process time to close some descriptors
 
 
+class TlsSource(Protocol):
+    def latest(self) -> _native.TlsConfig: ...
+
+    async def renew(self) -> None:
+        """Bring ``latest`` up to date."""
+
+
 class TcpTransport(Transport):
     """The TCP connections of one node on the running event loop. Several transports can live in one OS process.
 
@@ -50,7 +59,7 @@ class TcpTransport(Transport):
 
     Args:
         on_accept: Called with each inbound connection. It must set the handler.
-        tls: Makes all connections use TLS. It returns the settings for each new connection.
+        tls: Makes all connections use TLS. It has the settings for each new connection.
     """
 
     def __init__(
@@ -58,7 +67,7 @@ class TcpTransport(Transport):
         options: Options,
         on_accept: Callable[[TcpConnection], None],
         *,
-        tls: Callable[[], _native.TlsConfig] | None,
+        tls: TlsSource | None,
     ) -> None:
         super().__init__(options.codec(), options.codec(exact_empty_str=True), options.busy_wait_us, log)
         self._options = options
@@ -71,7 +80,7 @@ class TcpTransport(Transport):
         self._connections: set[TcpConnection] = set()  # until the connection has ended
         self._strangers: dict[Connection, int] = {}  # with their numbers at the gate, until the handshake ends
         self._turned_away: Counter[str] = Counter(refused_load=0, refused_address=0, gave_way=0)
-        self._retry: asyncio.TimerHandle | None = None
+        self._retry: asyncio.TimerHandle | asyncio.Task[None] | None = None
 
     def descriptors(self) -> list[int]:
         listener = [] if self._listener is None else [self._listener.fileno()]
@@ -116,6 +125,8 @@ class TcpTransport(Transport):
             NotConnected: Nobody answered in time, or the host refused the connection.
             OSError: This process may open no more files.
         """
+        if self._tls is not None:
+            await self._tls.renew()
         started = self.loop.time()
         where = f"{host}:{port} (TCP)"
         try:
@@ -174,6 +185,19 @@ class TcpTransport(Transport):
 
     def _acceptable(self) -> None:
         assert self._listener is not None
+        if self._tls is None:
+            self._accept_some()
+        else:
+            self.watcher.remove_reader(self._listener.fileno())
+            self._retry = start_task(self._accept_after_renewal(self._tls), self.loop)
+
+    async def _accept_after_renewal(self, tls: TlsSource) -> None:
+        await tls.renew()
+        self.serve()
+        self._accept_some()
+
+    def _accept_some(self) -> None:
+        assert self._listener is not None
         for _ in range(ACCEPTS_PER_TURN):
             try:
                 sock, peer = self._listener.accept()
@@ -221,6 +245,6 @@ class TcpTransport(Transport):
         else:
             from barrel_p2p.net.tls_connection import TlsConnection  # certificates take long to import
 
-            connection = TlsConnection(sock, self, self._options, self._tls(), dialled)
+            connection = TlsConnection(sock, self, self._options, self._tls.latest(), dialled)
         self._connections.add(connection)
         return connection

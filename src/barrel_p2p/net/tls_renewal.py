@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from barrel_p2p._native import TlsConfig
+from barrel_p2p.disk.errands import Errands
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.net import tls_files
 
@@ -34,6 +35,16 @@ class TlsFiles:
         self._tried = self._versions()
         self._loaded = tls_files.load(cert_file, key_file, ca_file)
         self._retry_at = inf  # finite while the files don't load
+        self._errands = Errands()
+
+    def latest(self) -> TlsConfig:
+        """Return the settings that have loaded last."""
+        return self._loaded.config
+
+    async def renew(self) -> None:
+        """Bring ``latest`` up to date, unless the disk hangs."""
+        if not self._errands.hangs:
+            await self._errands.in_time(self._errands.start(self.current))
 
     def current(self) -> TlsConfig:
         """Return the settings for a new connection: those of the files now, or the last ones that have loaded."""

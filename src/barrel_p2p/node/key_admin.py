@@ -7,50 +7,79 @@ The request is ``{Pid, Name}``. That process gets ``{SERVICE, WasPinned}``, or `
 
 from __future__ import annotations
 
+import asyncio
 import logging
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import ConfigError
+from barrel_p2p.support.tasks import Tasks, cancel_and_wait
 from barrel_p2p.term.types import Atom, Pid
+
+if TYPE_CHECKING:
+    from barrel_p2p.distribution.connect.carrier_quic import QuicCarrier
 
 log = logging.getLogger("barrel_p2p.keys")
 
 SERVICE: Final = Atom(Feature.KEY_ADMIN.value)
+ANSWER_S: Final = 3.0  # for the disk; less than the command waits
+MAX_REQUESTS: Final = 1000  # that wait for the disk
 
 
 class KeyAdmin(NodeService):
     def __init__(self, kernel: Kernel) -> None:
         self._kernel = kernel
+        self._tasks = Tasks(kernel.runtime.loop)
         kernel.serve(SERVICE, self._received)
 
-    def stop(self) -> None:
+    async def stop(self) -> None:
         self._kernel.serve(SERVICE, None)
+        await cancel_and_wait(*self._tasks)
 
     def _received(self, channel: Channel, request: Any) -> None:
         match request:
             case (Pid() as asker, Atom() as name) if asker.node == channel.name:
-                self._kernel.runtime.send(None, asker, (SERVICE, self._unpin(channel, name)))
+                if (refusal := self._refusal(channel)) is not None:
+                    self._kernel.runtime.send(None, asker, (SERVICE, refusal))
+                else:
+                    self._tasks.start(self._answer(asker, name))
 
-    def _unpin(self, channel: Channel, name: Atom) -> bool | str:
-        keys, node = self._kernel.carrier.keys, self._kernel.name
+    def _refusal(self, channel: Channel) -> str | None:
+        node = self._kernel.name
         if not channel.is_admin:
             return (
                 f"{channel.name} may not remove pins of {node}: add it to the admin_nodes of that node. If it has "
                 "admin_nodes, give the command one of these names with --as"
             )
-        if keys is None:
+        if self._kernel.carrier.keys is None:
             return f"{node} has no pins, because its carrier is not QUIC"
+        if len(self._tasks) >= MAX_REQUESTS:
+            return f"{node} has kept the pin, because its disk hangs"
+        return None
+
+    async def _answer(self, asker: Pid, name: Atom) -> None:
+        pins = cast("QuicCarrier", self._kernel.carrier).pin_writer  # no other carrier has keys
+        removing = pins.unpin(name)
+        await asyncio.wait([removing], timeout=ANSWER_S)
+        if not removing.done():
+            text = f"{self._kernel.name} still has the pin, because its disk hangs. It removes the pin afterwards"
+            self._kernel.runtime.send(None, asker, (SERVICE, text))
+        is_awaited = removing.done()
         try:
-            was_pinned = keys.unpin(name)
+            result: bool | str = await asyncio.shield(removing)
         except ConfigError as error:
-            return f"{node} has kept the pin: {error}"
+            result = f"{self._kernel.name} has kept the pin: {error}"
+        else:
+            self._removed(asker.node, name, was_pinned=bool(result))
+        if is_awaited:
+            self._kernel.runtime.send(None, asker, (SERVICE, result))
+
+    def _removed(self, admin: Atom, name: Atom, *, was_pinned: bool) -> None:
         is_revoked = self._kernel.options.trust_mode == "strict"
-        if is_revoked and name != channel.name:  # The asker needs its answer.
+        if is_revoked and name != admin:  # The asker needs its answer.
             self._kernel.connections.disconnect(name)
         if was_pinned:
-            log.warning("%s has removed the pin of %s", channel.name, name, extra={"peer": channel.name})
-        return was_pinned
+            log.warning("%s has removed the pin of %s", admin, name, extra={"peer": admin})

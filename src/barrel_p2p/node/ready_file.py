@@ -1,6 +1,7 @@
 """``ready_file``: a file that shows probes whether a node is healthy. A probe then needs no program in Python.
 
-The event loop renews the time of the file, so a blocked loop leaves an old file. A node that stops removes the file.
+The event loop has a thread renew the time of the file, so a blocked loop leaves an old file. A node that stops
+removes the file.
 
 A script beside a node has the node's environment, and so its client gets the same option. A named node therefore locks
 a second file, and a client leaves the ready file alone while that lock is held.
@@ -12,13 +13,16 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable
+from concurrent.futures import Future
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.errors import ConfigError
+from barrel_p2p.support.executors import OrderedExecutor
 from barrel_p2p.support.platform import filesystem
+from barrel_p2p.support.threads import make_way
 
 log = logging.getLogger("barrel_p2p.ready_file")
 
@@ -44,6 +48,9 @@ class ReadyFile(NodeService):
         self._lock: int | None = None
         self._refused = False
         self._exists = False
+        self._is_wanted = False
+        self._thread = OrderedExecutor("barrel_p2p-ready-file")
+        self._updating: Future[None] | None = None
         self._loop = asyncio.get_running_loop()
         if self._may_change():
             self._clear()
@@ -61,17 +68,26 @@ class ReadyFile(NodeService):
 
     def check(self) -> None:
         """Remove the file at once if the node is no longer ready."""
-        if self._exists and not self._is_ready():
+        if self._is_wanted and not self._is_ready():
             self._timer.cancel()
             self._renew()
 
     def _renew(self) -> None:
-        ready = self._is_ready()
-        self._timer = self._loop.call_later(PERIOD_S if ready else FIRST_S, self._renew)
+        self._is_wanted = self._is_ready()
+        self._timer = self._loop.call_later(PERIOD_S if self._is_wanted else FIRST_S, self._renew)
+        self._update_soon()
+
+    def _update_soon(self) -> None:
+        """One update waits at most, however long the disk hangs."""
+        if self._updating is None or self._updating.running() or self._updating.done():
+            self._updating = self._thread.submit(self._update)
+            make_way(self._updating.done)
+
+    def _update(self) -> None:
         self._take_lock()
         if not self._may_change():
             return
-        if not ready:
+        if not self._is_wanted:
             if self._exists:
                 self._remove()
             return
@@ -102,11 +118,14 @@ class ReadyFile(NodeService):
 
     async def drain(self) -> None:
         self._timer.cancel()
-        self._remove()
+        self._is_wanted = False
+        await asyncio.shield(asyncio.wrap_future(self._thread.submit(self._remove)))
 
     def stop(self) -> None:
         """Remove the file and its lock. Idempotent."""
         self._timer.cancel()
+        self._is_wanted = False
+        self._thread.shutdown()
         self._remove()
         lock, self._lock = self._lock, None
         if lock is not None:

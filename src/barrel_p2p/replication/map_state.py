@@ -37,7 +37,7 @@ from msgspec.structs import replace
 
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.downtime import Downtime
-from barrel_p2p.replication.entry import BUCKETS, Entry, bucket_shift, put_over, size_of, tombstone
+from barrel_p2p.replication.entry import BUCKETS, Entry, bucket_shift, join, put_over, size_of, tombstone
 from barrel_p2p.replication.hlc import MAX_AHEAD_MS, Clock, pack, successor
 from barrel_p2p.replication.hlc import wall_ms as wall_ms_of
 from barrel_p2p.replication.ormap import MAX_BYTES, ORMap
@@ -183,6 +183,7 @@ class MapState:
         self._latest = self._since  # the greatest known stamp of a write of ours
         self._floor = 0  # our next write is stamped above this
         self._recent: dict[Hashable, None] = {}  # keys written since our start
+        self.uncommitted: dict[int, None] = {}  # the stamps of prepared writes that wait for the disk
         self._rewrites = 0
         self._max_tombstones = max_tombstones or max_entries
         self._has_put = False
@@ -242,6 +243,16 @@ class MapState:
         elif len(self._recent) < MAX_RECENT:
             self._recent[entry.index] = None
         return entry
+
+    def rebased(self, entry: Entry) -> Entry | None:
+        """Return what to commit for a prepared entry whose key may have changed. None: a later write has won."""
+        present = self.map.find(entry.index)
+        if present is None:
+            return entry
+        joined = join(present, entry)
+        if joined is present or (joined.stamp, joined.node) != (entry.stamp, entry.node):
+            return None
+        return entry if joined.more == entry.more else joined
 
     def _check_key(self, key: Any) -> None:
         if not fits(key, self._rules.max_key_bytes):
@@ -585,7 +596,7 @@ class MapState:
         """Extend our own span up to now, since our next write is stamped above it."""
         until = max(self.clock.now(wall_ms), self._floor)
         self._claimed = max(self._claimed, until)
-        self._claim(until)
+        self._claim(min(until, min(self.uncommitted) - 1) if self.uncommitted else until)
 
     def _claim(self, until: int) -> None:
         if until >= self._since and not self._doubts_file:

@@ -13,7 +13,7 @@ import pytest
 
 from barrel_p2p import Atom, Node, StoreError, receive, self_pid
 from barrel_p2p.cluster.reminders import absence
-from barrel_p2p.maps.disk import MapFile
+from barrel_p2p.disk.store import Store
 from harness.cluster import Cluster, ask, new_cluster
 from harness.internals import service_behind
 from harness.names import NAMES, STATES, many, nth
@@ -113,10 +113,10 @@ async def test_wrong_reminders_are_refused_and_a_full_disk_is_reported(
         await reminders.remind_after("invoice 17", "soon")  # type: ignore[arg-type]
     assert not (tmp_path / "alice" / "reminders.db").exists(), "a node without reminders needs no file"
 
-    def full(*_: object) -> None:
+    def full(*_: object, **__: object) -> None:
         raise StoreError("the disk is full")
 
-    monkeypatch.setattr(MapFile, "save", full)
+    monkeypatch.setattr(Store, "write", full)
     with pytest.raises(StoreError):
         await reminders.remind("invoice 17", 0)
     assert keys_of(service_behind(reminders).copy._state.map) == []

@@ -365,6 +365,14 @@ class Histories:
         await (self.recovers(self.hosts, 3) if len(others) > 1 else asyncio.sleep(RECOVERY))
         host.disk.full = False
 
+    async def hang_disk(self, host) -> None:
+        others = self.others(host, "hang_disk")
+        host.hang_disk(RECOVERY + 2)
+        await (self.recovers(self.hosts, 3) if len(others) > 1 else asyncio.sleep(0))
+        await asyncio.sleep(RECOVERY + 2)
+        if host.disk.hang.blocked_by:
+            self.problems.append(f"the event loop of {host.name} has waited for {host.disk.hang.blocked_by}")
+
     async def fail_machine(self, host, seconds: float = 0.0) -> None:
         self.others(host, f"fail_machine for {seconds:.0f} s of")
         failed = self.neighbours(host)
@@ -385,6 +393,7 @@ class Histories:
     SINGLE = (
         *(kill, power_off, restart, replace_all, replace_contact, cut_off, block, cut_link, fill_disk, fail_machine)
         * 2,
+        *(hang_disk,) * 2,
         outage,
         fail_flushes,
     )
@@ -443,7 +452,7 @@ class Histories:
                 world.cut(host, rng.choice(others))
                 await asyncio.sleep(seconds)
                 world.heal()
-            case "block" | "freeze":
+            case "block" | "freeze" | "hang_disk":
                 getattr(host, fault)(seconds)
                 await asyncio.sleep(seconds)
             case "full" | "unreadable" | "flush_fails" | "delay":
@@ -472,6 +481,7 @@ class Histories:
             "flush_fails",
         ),
         *("partition", "one_way", "cut_link", "block", "freeze", "full", "unreadable", "delay", "jump_clock"),
+        "hang_disk",
     )
 
     async def bounce(self, host, is_graceful: bool, seconds: float) -> None:

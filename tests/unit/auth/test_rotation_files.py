@@ -147,6 +147,7 @@ def test_a_pin_moves_along_a_chain_and_only_from_where_it_is(tmp_path: Path) -> 
         trust.move(BOB, chain)
     trust.pin(BOB, first.public_key)
     trust.move(BOB, chain)
+    trust.save(BOB)
     assert TrustStore(tmp_path / "alice").pins() == {BOB: third.public_key}
     trust.move(BOB, chain[1:])  # it is there already
     with pytest.raises(AuthError, match="changed"):
@@ -165,8 +166,9 @@ def test_a_pin_stays_when_the_disk_refuses(tmp_path: Path, monkeypatch: pytest.M
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr(os, "fsync", full)
+    trust.move(BOB, chain_of(store))
     with pytest.raises(ConfigError, match="No space left"):
-        trust.move(BOB, chain_of(store))
+        trust.save(BOB)
     with pytest.raises(ConfigError, match="No space left"):
         store.rotate(BOB)
     assert trust.pins() == {BOB: first.public_key}

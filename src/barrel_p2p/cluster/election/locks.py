@@ -187,9 +187,12 @@ class Locks(NodeService):
         holder = self._election.leading_node(name)
         if holder is not None:
             return f"it was held on {holder}"
+        text = f"no holder is known, but no quorum of {quorum} has voted for this node"
+        if (disk := self._election.tokens.obstacle()) is not None:
+            return f"{text}, and {disk}"
         return (
-            f"no holder is known, but no quorum of {quorum} has voted for this node. Voters may be out of reach, or "
-            "have started less than lease_ms ago"
+            f"{text}. Voters may be out of reach, have started less than lease_ms ago, or have a disk that is full or "
+            "hangs: see their logs"
         )
 
     def _lost(self, name: Any) -> LockLost:

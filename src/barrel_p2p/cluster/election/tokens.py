@@ -68,6 +68,14 @@ class TokenFile:
         if self._wanted > self.limit and not self._is_closed:
             self._pending.ask()
 
+    def obstacle(self) -> str | None:
+        """Why this node can't vote, for the text of a timeout."""
+        if self._pending.error is not None:
+            return f"this node can't use {FILE}: {self._pending.error}"
+        if self._pending.waited_s:
+            return f"the disk of this node has not written {FILE} for {self._pending.waited_s} s"
+        return None
+
     async def close(self) -> None:
         self._is_closed = True
         await self._pending.close()

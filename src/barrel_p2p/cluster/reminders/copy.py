@@ -12,19 +12,19 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Hashable, Iterable, Sequence
-from contextlib import closing
+from collections.abc import Callable, Hashable, Sequence
+from contextlib import closing, suppress
 from typing import Any, Final
 
 from barrel_p2p.cluster.reminders.begun import BegunReminders
-from barrel_p2p.cluster.reminders.file import FILE, REMINDER_FORMAT, ReminderFile
+from barrel_p2p.cluster.reminders.file import FILE, ReminderFile
 from barrel_p2p.cluster.reminders.kinds import check, token
 from barrel_p2p.copies import sharing
 from barrel_p2p.copies.holders import Everywhere
 from barrel_p2p.copies.service import Copies
-from barrel_p2p.disk.pending import PendingWrite
+from barrel_p2p.disk.jobs import take
 from barrel_p2p.distribution.context import NodeService, ServiceContext
-from barrel_p2p.errors import ConfigError, MessageTooLarge, StoreError
+from barrel_p2p.errors import MessageTooLarge, StoreError
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.entry import Entry, tombstone
@@ -56,6 +56,7 @@ NAME: Final = Everywhere("reminders")
 HAND_OVER_S: Final = 3.0  # for the writes of processes that end with their node
 SEND_OFF_S: Final = 0.1  # for a neighbour's answer. Without one, the transport has still had time to send.
 INDEXED_AT_ONCE: Final = 1000  # reminders in one turn of the event loop
+NO_ROOM: Final = "the reminder isn't set: the cluster has too many reminders already"
 RECENT_MS: Final = 1_200_000  # within which a vector has heard of each living node: four of its periods
 
 
@@ -73,6 +74,7 @@ class Copy(NodeService):
     """The map of reminders. ``load`` comes first, then ``attach``, and then ``replicate`` if the node needs it.
 
     Attributes:
+        file: The copy on the disk.
         begun: The reminders that this node has lately begun to run, or whose functions it has seen finish.
         caught_up: Whether this copy has been equal to that of a neighbour since the start.
         key_changed: Called with each key that is loaded or changed, and with whether it has a reminder.
@@ -95,9 +97,9 @@ class Copy(NodeService):
         self._state.agreed = self._agreed
         self._timers = Timers(context)
         self.begun = BegunReminders(self._timers)
-        self._file: ReminderFile | None = None
-        self._pending = PendingWrite(context, context.runtime.loop, self._complete_file, _report_refusal)
-        self._unsaved: list[Entry] = []  # in memory only, until the next turn of the event loop
+        self.file = ReminderFile(context, self._state, self._commit_written)
+        self._is_flush_due = False
+        self._unsent: dict[Hashable, None] = {}  # until the next turn of the event loop
         self._unconfirmed = False  # this node has written since the copies were last found equal
         self._written_meanwhile = False  # and since the last comparison began
         # An entry stays until the next comparison.
@@ -109,14 +111,13 @@ class Copy(NodeService):
     async def load(self) -> None:
         """Read the disk, and let the event loop turn meanwhile."""
         if self.context.disk.exists(FILE):
-            file = ReminderFile(self.context, FILE, REMINDER_FORMAT, self._state)
-            with closing(file.load()) as steps:
-                for _ in steps:
-                    await self.context.sleep(0)
-            self._file = file
+            with closing(self.file.load()) as steps:
+                await take(steps)
             async for entries in in_slices(self.entries(), INDEXED_AT_ONCE):
                 for entry in entries:
                     self.key_changed(entry.key, True)
+        else:
+            self.file.note_members([])
         self.former_members = self._members = self._read_members()
 
     def attach(
@@ -134,7 +135,7 @@ class Copy(NodeService):
         if not self.is_replicated and not self._is_closed:
             self.is_replicated = True
             self._replica = self._replication.open(
-                REMINDERS, self._state, notify=self._changed, persist=self._persist, slices=delta_slices
+                REMINDERS, self._state, notify=self._changed, persist=self.file.update, slices=delta_slices
             )
             # The caller of a client's write has had its confirmation or its error, so the end raises none.
             self._copies.open(NAME, sharing.Copy(self._replica, NAME.label, "", sharing.Storage.FILE))
@@ -148,17 +149,16 @@ class Copy(NodeService):
         if self._is_closed:
             return
         self._is_closed = True
-        self._save()
         self._timers.close()
-        if self.is_replicated:
-            self._replication.close(REMINDERS)  # it writes to the file
         try:
-            await self._pending.close()
             if self._flushing is not None:
                 await self._flushing
+            await self.file.settled()
         finally:
-            if self._file is not None:
-                self._file.close()
+            self._announce()
+            if self.is_replicated:
+                self._replication.close(REMINDERS)  # it writes to the file
+            await self.file.aclose()
 
     def find(self, index: Hashable) -> Entry | None:
         """The live entry of a key, by its ``term_key``."""
@@ -179,7 +179,7 @@ class Copy(NodeService):
         try:
             return self._prepare(operation)
         except MapFull:
-            raise ValueError("the reminder isn't set: the cluster has too many reminders already") from None
+            raise ValueError(NO_ROOM) from None
 
     def _prepare(self, operation: Put | Remove) -> Entry:
         """The caller of ``remind`` has heard already whether its payload arrives whole."""
@@ -189,17 +189,17 @@ class Copy(NodeService):
         """Write to the disk, then to memory, then to other nodes, and wait for the flush."""
         entry = self.prepare(operation)
         try:
-            file = self._open()
-        except ConfigError as error:
-            raise StoreError(str(error)) from None
-        file.save(entry)
-        self._replica.write(Commit(entry))
-        self._replica.write(Announce([entry.index]))
-        self._confirm_soon()
-        await file.sync()
+            await self.file.write(entry)
+        except MapFull:
+            raise ValueError(NO_ROOM) from None
         # Stamps of different nodes have no order within a millisecond. The caller's next write must win on any node.
         if entry.stamp >= pack(self.context.wall_ms()):
             await self.context.sleep(NEXT_MS_S)
+
+    def _commit_written(self, entry: Entry) -> None:
+        if not self._replica.is_closed:
+            self._take_in(entry)
+            self._confirm_soon()
 
     def remove_fired(self, entry: Entry) -> None:
         """The tombstone is just above the entry, so it can't remove a newer reminder of the same key."""
@@ -238,21 +238,31 @@ class Copy(NodeService):
             self.remove_fired(entry)
 
     def _commit(self, entry: Entry) -> None:
-        """Write to memory. The writes of one turn of the event loop share a transaction and a broadcast."""
-        self._replica.write(Commit(entry))
-        if not self._unsaved:
-            self.context.call_soon(self._save)
-        self._unsaved.append(entry)
+        """Write to memory, and soon to the disk."""
+        self.file.update([entry.key])
+        self._take_in(entry)
 
-    def _save(self) -> None:
-        entries, self._unsaved = self._unsaved, []
-        if entries:
-            self._persist([entry.key for entry in entries])
-            self._replica.write(Announce([entry.index for entry in entries]))
+    def _take_in(self, entry: Entry) -> None:
+        """The writes of one turn of the event loop share a broadcast."""
+        self._replica.write(Commit(entry))
+        if not self._unsent:
+            self.context.call_soon(self._announce)
+        self._unsent[entry.index] = None
+
+    def _announce(self) -> None:
+        indices, self._unsent = self._unsent, {}
+        if indices:
+            self._replica.write(Announce(indices))
 
     async def send_off(self) -> None:
-        """Wait until the writes so far outlive this OS process: in its file, and on their way to other nodes."""
-        self._save()
+        """Wait until the writes so far outlive this OS process: in its file, and on their way to other nodes.
+
+        Nobody is told of the result. So a disk that hangs is given up, as a silent neighbour is.
+        """
+        self._announce()
+        with suppress(TimeoutError):
+            async with self.context.timeout(SEND_OFF_S):
+                await self.file.attempted()
         if neighbours := self._neighbours():
             await self.context.sleep(0)  # Broadcasts that wait leave before the messages of a later turn.
             await self.context.ping(neighbours[0], SEND_OFF_S)
@@ -260,11 +270,9 @@ class Copy(NodeService):
     async def sync(self) -> None:
         """Wait until the writes so far survive a power failure. Raises StoreError."""
         await self.send_off()
-        if self._pending.error is not None:
-            raise StoreError(str(self._pending.error))
-        if self._file is not None:
-            self._file.complete()
-            await self._file.sync()
+        await self.file.complete()
+        if self.file.is_open:
+            await self.file.sync()
 
     @property
     def replica(self) -> ReplicaDriver:
@@ -275,7 +283,10 @@ class Copy(NodeService):
 
     async def hand_over(self) -> None:
         """Deliver what this node has written since the drain of its stop, and end the copy for ``copies``."""
-        self._save()
+        with suppress(TimeoutError):
+            async with self.context.timeout(HAND_OVER_S):
+                await self.file.settled()
+        self._announce()
         self._timers.close()
         copy = self._copies.sharing.copies.get(NAME)
         try:
@@ -340,33 +351,31 @@ class Copy(NodeService):
     def note_members(self, members: Sequence[Atom]) -> None:
         """Keep the names of the nodes that have other copies, for the next start."""
         was_alone, self._members = not self._members, list(members)
-        if self._file is not None:
-            self._save_members(self._file)
-            if was_alone and members:
-                self.flush_soon()
-
-    def _save_members(self, file: ReminderFile) -> None:
-        try:
-            file.note_members(self._members)
-        except StoreError:
-            self._pending.ask()
+        self.file.note_members(members)
+        if was_alone and members:
+            self.flush_soon()
 
     def flush_soon(self) -> None:
         """Let the writes so far survive a power failure, without waiting for the disk."""
-        self._save()
-        if self._file is not None:
-            self._flushing = start_task(self._flush(self._file, self._flushing), self.context.runtime.loop)
+        self._announce()
+        self._is_flush_due = True
+        if self._flushing is None and not self._is_closed:
+            self._flushing = start_task(self._flush(), self.context.runtime.loop)
 
-    async def _flush(self, file: ReminderFile, earlier: asyncio.Task[None] | None) -> None:
-        if earlier is not None:
-            await earlier
+    async def _flush(self) -> None:
         try:
-            await file.sync()
+            while self._is_flush_due:
+                self._is_flush_due = False
+                await self.file.attempted()
+                if self.file.is_open:
+                    await self.file.sync()
         except StoreError as error:
             log.error("%s", error)
+        finally:
+            self._flushing = None
 
     def _read_members(self) -> list[Atom]:
-        members = [] if self._file is None else self._file.members()
+        members = self.file.members if self.file.is_open else []
         if members is not None:
             return members
         name = self.context.name
@@ -375,31 +384,3 @@ class Copy(NodeService):
         }
         since = max(heard.values(), default=0) - pack(RECENT_MS)
         return [node for node, stamp in heard.items() if stamp >= since]
-
-    def _open(self) -> ReminderFile:
-        """The file. It is made for the first reminder, because most clusters never have one."""
-        if self._file is None:
-            file = ReminderFile(self.context, FILE, REMINDER_FORMAT, self._state)
-            for _ in file.load():
-                pass
-            self._file = file
-            self._save_members(file)
-            self._file.update([entry.key for entry in self._state.map.entries()])
-        return self._file
-
-    def _persist(self, keys: Iterable[Any]) -> None:
-        """Write what other nodes did, and what fired here."""
-        if self._file is None and self._pending.error is not None:
-            return  # A new file gets all entries.
-        try:
-            self._open().update(keys)
-        except ConfigError:
-            self._pending.ask()
-
-    async def _complete_file(self) -> None:
-        """Make the file and its note of the members. Refused rows are the business of the file."""
-        self._open().note_members(self._members)
-
-
-def _report_refusal(error: Exception) -> None:
-    log.error("%s; until the disk works again, a restart may lose reminders, or repeat those that have fired", error)

@@ -17,6 +17,7 @@ from barrel_p2p.copies.service import Copies
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import ConfigError, NotConnected
+from barrel_p2p.maps.file_checks import REMINDERS, FileChecks
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.hyparview.events import Notification, PeerUp
@@ -50,6 +51,7 @@ class RemindersService(NodeService):
         copies: Copies,
         placement: PlacementService,
         registry: RegistryService,
+        file_checks: FileChecks,
     ) -> None:
         self._context = kernel
         self._is_client = kernel.is_client
@@ -57,6 +59,8 @@ class RemindersService(NodeService):
         self._status = joining.status
         self._membership = membership
         self._stopped = False
+        self._file_checks = file_checks
+        file_checks.reminders = copy.file
         self.copy = copy
         self.runner = Runner(copy, registry, joining, placement)
         self._delivery = self.runner.delivery
@@ -126,16 +130,20 @@ class RemindersService(NodeService):
             result = await self._store(key, value)
             if has_cluster and not await self._reaches_member():
                 raise NotConnected(
-                    "no member answers this client, so the change of the reminder may be lost when it ends: repeat it",
+                    "no member answers this client, or their disks hang. So the change of the reminder may be lost "
+                    "when the client ends: repeat it",
                     "no_answer",
                 )
         return result
 
     async def _reaches_member(self) -> bool:
-        """Whether a member has got all that this client has broadcast so far."""
+        """Whether the file of a member has all that this client has broadcast so far."""
         await self._context.sleep(0)  # Broadcasts that wait leave before the messages of a later turn.
         for peer in self._overlay.linked:
-            if not self._membership.table[peer].is_client and await self._context.ping(peer, ANSWER_S):
+            if self._membership.table[peer].is_client or not await self._context.ping(peer, ANSWER_S):
+                continue
+            # A member of 0.13.0 doesn't know this check, but writes its file before it answers.
+            if await self._file_checks.ask(peer, REMINDERS) in ("complete", "absent"):
                 return True
         return False
 

@@ -13,6 +13,7 @@ from barrel_p2p.auth.cluster_secret import ClusterSecret
 from barrel_p2p.auth.endorsement import Chain
 from barrel_p2p.auth.exchange import AuthConfig
 from barrel_p2p.auth.keys import KeyStore, NodeKeys, TrustStore
+from barrel_p2p.auth.pin_writer import PinWriter
 from barrel_p2p.auth.user_secret import UserSecret, keep_in_place, user_secret
 from barrel_p2p.disk.worker import LocalWorker
 from barrel_p2p.distribution.connect.carrier import Carrier, log
@@ -69,6 +70,7 @@ class QuicCarrier(Carrier):
             mode = "strict" if is_local else self._options.trust_mode
             self.trust = TrustStore(self._data_dir.keys, mode, derived=secret, in_memory=in_memory)
             self.trust.prefers_derived = is_local
+        self.pin_writer = PinWriter(self.trust)
         self.keys = NodeKeys(lambda: self._own_identity, self.trust)
         self._certificate = certificate.load_or_create(self._data_dir.quic)
         return 4 + secrets.randbelow((1 << 32) - 4)
@@ -86,7 +88,7 @@ class QuicCarrier(Carrier):
             secret_origin=self._secret_origin(),
         )
         common = self._make_settings(creation, owner, make_channel, Framing.RAW, Flags(0))
-        self._settings = QuicSettings(**asdict(common), auth=auth, trust=self.trust)
+        self._settings = QuicSettings(**asdict(common), auth=auth, pins=self.pin_writer)
         port_of = None if self.slot is None else self.slot.port_of
         self._discovery = Discovery(
             options, options.discovery_dir, own_name=self._name, port_of=port_of, resolve=self._resolve
@@ -119,8 +121,8 @@ class QuicCarrier(Carrier):
             return self._user_secret.origin()
         return "" if self._secret is None else "This node was given a cluster_secret, by an option or a variable"
 
-    def rotate_identity(self) -> None:
-        """Take a new key for the connections to come. Raises ConfigError if the disk refuses: the old one stays."""
+    def rotate_identity(self) -> asyncio.Future[None]:
+        """Take a new key for the connections to come. After a ConfigError, the old one stays."""
         if self._options.uses_user_secret:
             raise ConfigError(
                 "this node was given no secret, so its key follows from its user's random one. To replace that, stop "
@@ -131,19 +133,24 @@ class QuicCarrier(Carrier):
         if self._secret is not None:
             text = "the key of this node follows from its cluster_secret: change the secret"
             raise ConfigError(text, "cluster_secret")
+        return self.pin_writer.errands.start(self._replace_key)
+
+    def _replace_key(self) -> None:
         own = self._store.rotate(self._name, in_use=self._own_identity, chain=self._settings.auth.chain)
-        self._own_identity = own
         auth = replace(self._settings.auth, sign=own.sign, public_key=own.public_key, chain=self._store.chain(own))
         self._settings = replace(self._settings, auth=auth)
+        self._own_identity = own
 
-    def rotate_certificate(self) -> None:
+    async def rotate_certificate(self) -> None:
         """Take a new TLS certificate for the connections to come. Raises ConfigError if the disk refuses."""
         assert self._transport is not None
-        self._certificate = certificate.rotate(self._data_dir.quic)
+        self._certificate = await asyncio.shield(self.pin_writer.errands.start(certificate.rotate, self._data_dir.quic))
         self._transport.set_certificate(self._certificate.certificate_der, self._certificate.private_key_der)
 
     async def close(self) -> None:
         async with AsyncExitStack() as stack:  # takes each step even if another one fails or is cancelled
+            if self.keys is not None:
+                stack.push_async_callback(self.pin_writer.errands.finish)
             if self._published is not None:
                 stack.callback(self._discovery.unpublish, self._name, self._published)
                 self._published = None

@@ -6,11 +6,9 @@ one of our CAs. As in OTP, only the dialer compares the peer's certificate with 
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import AsyncExitStack
 from typing import Any
 
-from barrel_p2p._native import TlsConfig
 from barrel_p2p.distribution.connect.carrier import Carrier, log
 from barrel_p2p.distribution.connect.establish import (
     Accepting,
@@ -26,7 +24,7 @@ from barrel_p2p.errors import BarrelError, ConfigError, HandshakeError, NotConne
 from barrel_p2p.net.byte_machine import Failed
 from barrel_p2p.net.discovery.epmd import UNASKED, Epmd, Registration
 from barrel_p2p.net.discovery.lookup import Found
-from barrel_p2p.net.tcp import TcpTransport
+from barrel_p2p.net.tcp import TcpTransport, TlsSource
 from barrel_p2p.net.tcp_connection import TcpConnection
 from barrel_p2p.options import DEFAULT_COOKIE, Address, Way
 from barrel_p2p.term.node_name import have_same_form, host_of, is_long_name
@@ -83,13 +81,13 @@ class TcpCarrier(Carrier):
         )
         return await self._registration.open()
 
-    def _load_tls(self) -> Callable[[], TlsConfig]:
+    def _load_tls(self) -> TlsSource:
         from barrel_p2p.net.tls_renewal import TlsFiles  # certificates take long to import
 
         options = self._options
         assert options.tls_cert_file is not None and options.tls_ca_file is not None
         key_file = options.tls_key_file or options.tls_cert_file
-        return TlsFiles(options.tls_cert_file, key_file, options.tls_ca_file).current
+        return TlsFiles(options.tls_cert_file, key_file, options.tls_ca_file)
 
     async def start(self, creation: int, owner: HandshakeOwner, make_channel: MakeChannel) -> Address:
         assert self._transport is not None

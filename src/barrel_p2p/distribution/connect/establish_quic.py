@@ -7,16 +7,19 @@ first unidirectional stream (2) and the acceptor's (3) carry the key exchange. T
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import os
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from barrel_p2p.auth.exchange import AuthConfig, Authenticated
 from barrel_p2p.auth.fingerprint import fingerprint
-from barrel_p2p.auth.keys import TrustStore
+from barrel_p2p.auth.pin_writer import PinWriter
 from barrel_p2p.auth.roles import AuthAcceptor, AuthDialer
+from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.establish import (
     CONTROL_STREAM,
     Accepting,
@@ -30,9 +33,10 @@ from barrel_p2p.distribution.connect.handshake import Connected
 from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.errors import AuthError, BarrelError, NotConnected
 from barrel_p2p.net.byte_machine import Failed
+from barrel_p2p.net.connection import CloseReason
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.support.clock import wall_ms
-from barrel_p2p.support.executors import in_thread
+from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.node_name import fingerprint_in
 from barrel_p2p.term.types import Atom
 
@@ -42,7 +46,7 @@ ACCEPTOR_AUTH_STREAM = 3
 
 class QuicSettings(Settings, frozen=True):
     auth: AuthConfig
-    trust: TrustStore
+    pins: PinWriter
 
 
 class _KeyExchange(Establishing):
@@ -51,6 +55,7 @@ class _KeyExchange(Establishing):
     connection: QuicConnection
     _settings: QuicSettings
     _auth: AuthDialer | AuthAcceptor
+    _pinning: asyncio.Task[bool] | None = None
 
     def _new_exchange(self, *, binding: bytes, nonce: bytes, now: float) -> AuthDialer | AuthAcceptor:
         raise NotImplementedError
@@ -124,17 +129,44 @@ class _KeyExchange(Establishing):
         proven = self._proven
         assert proven is not None
         if proven.first_contact and proven.public_key is not None:
-            self._settings.trust.meet(proven.peer, proven.public_key)
-            in_thread(self._settings.trust.sync, proven.peer)  # the disk may take its time
+            self._await_pin(self._settings.pins.meet(proven.peer, proven.public_key), event)
         elif proven.endorsed:
-            self._settings.trust.move(proven.peer, proven.endorsed)
-        elif proven.public_key is not None:
-            self._require_trust(proven.peer, proven.public_key)
+            self._await_pin(self._settings.pins.move(proven.peer, proven.endorsed), event)
+        else:
+            if proven.public_key is not None:
+                self._require_trust(proven.peer, proven.public_key)
+            super()._connected(event)
+
+    def _await_pin(self, writing: asyncio.Future[None], event: Connected) -> None:
+        """The peer's messages wait in the transport meanwhile."""
+        self._pinning = start_task(self._settings.pins.errands.in_time(writing), self._loop)
+        self._pinning.add_done_callback(lambda _: self._step(self._pinned, writing, event))
+        writing.add_done_callback(asyncio.Future.exception)  # The handshake may end before it asks.
+
+    def _pinned(self, writing: asyncio.Future[None], event: Connected) -> None:
+        if writing.done():
+            writing.result()
+            assert self._proven is not None and self._proven.public_key is not None
+            self._require_trust(event.peer, self._proven.public_key)
+        else:
+            writing.add_done_callback(partial(self._close_without_pin, event.peer))
         super()._connected(event)
+
+    def _close_without_pin(self, peer: Atom, writing: asyncio.Future[None]) -> None:
+        """The disk has hung, so the peer was let in before its pin was written."""
+        channel, error = self.connection.handler, writing.exception()
+        if error is not None and isinstance(channel, Channel) and not self.connection.closed:
+            log.warning("%s is disconnected, because its key can't be pinned: %s", peer, error, extra={"peer": peer})
+            channel.close("its key can't be pinned")
+
+    def closed(self, reason: CloseReason) -> None:
+        super().closed(reason)
+        if self._pinning is not None:  # The handshake is over, so its machine reports nothing.
+            self._end(NotConnected(f"the connection closed while the peer's key was being pinned ({reason.text})"))
 
     def _require_trust(self, peer: Atom, key: bytes) -> None:
         """The peer can draw its handshake out, and an operator may have removed its pin since the key exchange."""
-        if self._settings.trust.verdict(peer, key).word != "accept":
+        if self._settings.pins.verdict(peer, key).word != "accept":
             raise AuthError("untrusted_key", f"the pin of {peer} was removed during its handshake", peer)
 
 
@@ -146,14 +178,14 @@ class QuicDialing(_KeyExchange, Dialing):
             binding=binding,
             nonce=nonce,
             now=now,
-            check_pin=self._settings.trust.verdict,
+            check_pin=self._settings.pins.verdict,
         )
 
 
 class QuicAccepting(_KeyExchange, Accepting):
     def _new_exchange(self, *, binding: bytes, nonce: bytes, now: float) -> AuthAcceptor:
         return AuthAcceptor(
-            self._settings.auth, binding=binding, nonce=nonce, now=now, check_pin=self._settings.trust.verdict
+            self._settings.auth, binding=binding, nonce=nonce, now=now, check_pin=self._settings.pins.verdict
         )
 
     def give_way(self) -> None:

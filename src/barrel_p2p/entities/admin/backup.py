@@ -5,10 +5,9 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Iterable, Iterator
 from contextlib import aclosing
 from functools import partial
-from pathlib import Path
 from typing import IO, Final
 
-from barrel_p2p.entities.admin import failover, files, targets, wire
+from barrel_p2p.entities.admin import failover, files, wire
 from barrel_p2p.entities.admin.backup_file import Reader, Writer, is_backup_of
 from barrel_p2p.entities.admin.files import OpenFile, Place
 from barrel_p2p.entities.admin.reports import Restored
@@ -71,7 +70,7 @@ async def batches(
 
 async def back_up(admin: StateAdmin, kind: str, target: Place, through: str | None, *, overwrite: bool) -> int:
     """Return the number of states."""
-    if not isinstance(target, Path) or targets.is_stream(target):  # It can't begin anew on another host.
+    if await files.is_stream(admin.context.disk, target):  # It can't begin anew on another host.
         through = await admin.choose_host(kind, through)
     what = "this kind. To replace it, pass --overwrite or overwrite=True"
     is_earlier = partial(is_backup_of, kind)

@@ -54,6 +54,11 @@ class OpenFile:
             raise ConfigError(f"could not {self._verb} {self.name}: {error.strerror or error}") from None
 
 
+async def is_stream(disk: Disk, target: Place) -> bool:
+    with closing(disk.worker()) as worker:
+        return not isinstance(target, Path) or await worker.run_unflushed(targets.is_stream, target)
+
+
 @asynccontextmanager
 async def writing(
     context: ServiceContext, target: Place, is_earlier: Callable[[bytes], bool], what: str, *, overwrite: bool

@@ -29,6 +29,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
+from barrel_p2p.disk.errands import Errands
 from barrel_p2p.disk.files import AccessDenied
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.net.discovery.dns import RESOLVE_TIMEOUT, SERVICE, ServiceRecords, Unanswered, resolve_host
@@ -122,6 +123,8 @@ class Discovery:
         self._options = options
         self._backend = options.discover
         self._files = EndpointFiles(Path(directory)) if directory is not None else None
+        self._errands = Errands()
+        self._published_names: list[str] = []  # as of the last lookup that has found no file
         self._services = ServiceRecords() if options.dns_srv else None
         self._resolve = resolve
         self._static = {Atom(name): checked_address(name, entry) for name, entry in options.peers.items()}
@@ -154,12 +157,26 @@ class Discovery:
         if self._backend is not None:
             yield await self._answer(FUNCTION, await _of_backend(self._backend, node))
         if self._files is not None and (path := self._files.path(node)) is not None:
-            entry = self._files.read(path)
+            entry = await self._read(self._files, path)
             yield await self._answer(str(path), entry if isinstance(entry, str) else [entry])
         if self._services is not None and not is_ip(host):
             yield await self._answer(f"the DNS record {SERVICE}.{host}", await _of_services(self._services, node))
         ports = dict.fromkeys([self._port_of(node) or DEFAULT_PORT, DEFAULT_PORT])
         yield await self._answer(NAME, [(host, port) for port in ports])
+
+    async def _read(self, files: EndpointFiles, path: Path) -> Address | str:
+        if not self._errands.hangs and await self._errands.in_time(
+            reading := self._errands.start(self._look, files, path)
+        ):
+            return reading.result()
+        return "can't be read, because its disk hangs"
+
+    def _look(self, files: EndpointFiles, path: Path) -> Address | str:
+        entry = files.read(path)
+        if isinstance(entry, str):
+            with contextlib.suppress(OSError):
+                self._published_names = files.names()
+        return entry
 
     def _found(self, name: str, answer: Answer, tried: list[str]) -> Found:
         if answer.place != NAME:
@@ -189,7 +206,7 @@ class Discovery:
         return await asyncio.gather(*(resolved(host, self._resolve) for host, _ in entries))
 
     def _doubt(self, name: str, tried: list[str]) -> str:
-        names = [*self._static, *(self._files.names() if self._files is not None else ())]
+        names = [*self._static, *self._published_names]
         known = {each.partition("@")[0]: each for each in names if each not in (name, self._own_name)}
         alike = difflib.get_close_matches(name.partition("@")[0], known, n=1)
         advice = f"Did you mean {known[alike[0]]}?" if alike else "Check its name, and that it runs."

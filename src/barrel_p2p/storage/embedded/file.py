@@ -38,9 +38,12 @@ MAX_BYTES: Final = 64 << 30  # The size limit of a file, so that peers can't fil
 MAX_WAITING: Final = 65_536  # The most queued operations. Each other host keeps a few hundred in flight.
 MAX_WAITING_BYTES: Final = 128 << 20  # The size limit of that queue: the full windows of 32 hosts.
 WATCH_S: Final = 1.0  # At most this much of a pause of the host counts against its disk.
+LATE_S: Final = 0.5  # A transaction is late if a look finds it older. The start of a key then does without it.
 HUNG_S: Final = 8.0  # The timeout of a transaction, below the default lease. Others then go on without this disk.
+LOOK_S: Final = 1.0  # The time between two looks for damaged files, while somebody asks for them.
 MAX_DAMAGED: Final = 10_000  # The most damaged keys that are tracked. Further ones are found again later.
 CHECKPOINT_FRAMES: Final = CHECKPOINT_BYTES // 4096
+TOO_SLOW: Final = "its disk is too slow"
 RECORD: Final = "roster"  # the name of the note
 
 
@@ -132,6 +135,8 @@ class StateFile:
         self._watch_at = 0.0
         self._timers = Timers(context)
         self._now = context.now
+        self._is_late = False
+        self._impatient: dict[asyncio.Future[Reply], None] = {}  # of ``read_unless_late``, while it waits
         self._hangs = False
         self._disk = context.disk
         self._loop = context.runtime.loop
@@ -148,6 +153,8 @@ class StateFile:
         self._was_open = False
         self._has_rows = False
         self._log_frames = 0
+        self._set_aside: list[str] | str = []  # or the text of an error
+        self._is_look_due = False
 
     def persist(self, record: events.Persist) -> None:
         if self._record is not None and self._record.drops_rows:
@@ -160,7 +167,7 @@ class StateFile:
 
     def submit(self, orders: Sequence[Order], done: Callable[[Sequence[Reply]], None]) -> None:
         if self._is_closed or self._hangs or self._queue.is_full():
-            reason = "it stops" if self._is_closed else "its disk is too slow"
+            reason = "it stops" if self._is_closed else TOO_SLOW
             done([failed(reason)] * len(orders))
             return
         self._queue.orders += orders
@@ -175,6 +182,18 @@ class StateFile:
         self.submit([order], lambda replies: set_result(done, replies[0]))
         return await done
 
+    async def read_unless_late(self, order: Order) -> Reply:
+        """Perform a read that other replicas can answer too. It fails long before the disk counts as hung."""
+        if self._is_late:
+            return failed(TOO_SLOW)
+        done: asyncio.Future[Reply] = self._loop.create_future()
+        self._impatient[done] = None
+        try:
+            self.submit([order], lambda replies: set_result(done, replies[0]))
+            return await done
+        finally:
+            del self._impatient[done]
+
     def wake(self) -> None:
         """Open the file if it isn't open, and do what waits."""
         self._is_due = True
@@ -182,11 +201,13 @@ class StateFile:
             self._busy = start_task(self._work(), self._loop)
 
     def files_set_aside(self) -> list[str]:
-        """Raises StoreError if the directory can't be read."""
-        try:
-            return [str(path) for path in self._disk.files_set_aside(self.name)]
-        except OSError as error:
-            raise StoreError(f"could not look beside {self.name}: {error.strerror}; {remedy(error.errno)}") from None
+        """As of the last look, which each opening makes. Raises StoreError if the directory couldn't be read."""
+        if self._set_aside and not self._is_look_due:  # An operator may have removed the files, or fixed the disk.
+            self._is_look_due = True
+            self._timers.start("look", LOOK_S, self.wake)
+        if isinstance(self._set_aside, str):
+            raise StoreError(self._set_aside)
+        return self._set_aside
 
     async def close(self) -> None:
         """Finish the orders and close the file."""
@@ -202,6 +223,10 @@ class StateFile:
             while self._is_due:
                 self._is_due = False
                 await self._transact(self._record, self._next_queue())
+                if self._is_look_due and "look" not in self._timers:
+                    self._running = None
+                    await self._worker.run(self._look_beside)
+                    self._is_look_due = False
         finally:
             self._busy = None
             self._running = None
@@ -214,6 +239,7 @@ class StateFile:
         outcome = await self._perform(record, queue.orders)
         if outcome.error is not None:
             outcome = await self._recover(outcome, record, queue.orders)
+        self._is_late = False
         if self._hangs:  # the roster has been told of a failure, and writes its record again
             self._hangs = False
             record = None
@@ -238,6 +264,10 @@ class StateFile:
             return
         self._running_since += self._now() - max(self._watch_at, self._running_since)
         left = self._running_since + HUNG_S - self._now() if self.has_others else HUNG_S
+        if HUNG_S - left > LATE_S:
+            self._is_late = True
+            for done in self._impatient:
+                set_result(done, failed(TOO_SLOW))
         if left > EARLY:
             self._watch_in(min(left, WATCH_S))
             return
@@ -247,7 +277,7 @@ class StateFile:
         error = StoreError(f"the disk of {self.name} has not answered for {HUNG_S:g} s")
         self._report(None, _Outcome([], error))
         for caller in waiting:
-            caller.done([failed("its disk is too slow")] * caller.count)
+            caller.done([failed(TOO_SLOW)] * caller.count)
 
     def _next_queue(self) -> _Queue:
         """On a full disk, saves get a transaction of their own. Else their failure would fail each deletion too."""
@@ -416,8 +446,17 @@ class StateFile:
 
     # --- in a thread --------------------------------------------------------------------------------------------------
 
+    def _look_beside(self) -> None:
+        try:
+            self._set_aside = [str(path) for path in self._disk.files_set_aside(self.name)]
+        except OSError as error:
+            self._set_aside = f"could not look beside {self.name}: {error.strerror}; {remedy(error.errno)}"
+
     def _open(self) -> events.Loaded:
-        store = self._disk.open(self.name, FORMAT)
+        try:
+            store = self._disk.open(self.name, FORMAT)
+        finally:
+            self._look_beside()
         try:
             store.flush_each_write()
             store.limit(MAX_BYTES)
@@ -460,6 +499,7 @@ class StateFile:
         assert store is not None
         with contextlib.suppress(StoreError, ConfigError):
             store.begin_anew(error).close()
+        self._look_beside()
         return _Outcome([failed(str(error))] * count, error)
 
     def _close(self) -> None:

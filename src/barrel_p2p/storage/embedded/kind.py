@@ -249,7 +249,7 @@ class KindStore:
                 return f"{', '.join(awaited)} may have states that the other hosts are still copying"
             if awaited := driver.awaited_voters():
                 return f"the first save waits until {', '.join(awaited)} can vote. Check the disks and the network"
-            return "the replicas of the state have not answered yet"
+            return "the replicas of the state have not answered yet. Their disks may be slow, or hang"
         replicas = [voter for voter in roster.voters() if any(voter.voter_id in group for group in groups)]
         return self._missing_majority(replicas, able, reasons)
 

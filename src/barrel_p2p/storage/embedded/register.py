@@ -348,7 +348,7 @@ class Registers(PagedStore):
             most = PAGE
             while wanted:
                 asked = wanted[: min(most, PAGE)]
-                reply = await self._driver.file.perform(Copy(asked))
+                reply = await self._driver.file.read_unless_late(Copy(asked))
                 rows = reply.rows or [Row(key) for key in asked]  # Our disk has failed.
                 yield [(row.key, row.data if (row.key, row.version) in agreed else None) for row in rows]
                 wanted = wanted[len(rows) :]
@@ -414,7 +414,7 @@ class Registers(PagedStore):
 
     async def _local(self, key: bytes) -> Row:
         """Our own copy, which saves sending the state and usually knows the epoch."""
-        reply = await self._driver.file.perform(Get(key))
+        reply = await self._driver.file.read_unless_late(Get(key))
         if reply is DAMAGED_COPY:
             self._require_other_replicas(key)
         return reply.rows[0] if reply.rows else Row(key)

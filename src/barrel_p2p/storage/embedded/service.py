@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 
+from barrel_p2p.disk.disk import Disk
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
@@ -18,7 +20,6 @@ from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.peer import OnLease
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.instruments import DAMAGED_ROWS, LAGGING_REPLICAS, VOTERS
-from barrel_p2p.storage.contract import KIND
 from barrel_p2p.storage.embedded import wire
 from barrel_p2p.storage.embedded.driver import RosterDriver, file_name
 from barrel_p2p.storage.embedded.founding import Founding, refused_nodes
@@ -45,6 +46,7 @@ class EmbeddedStore(PeerListener, NodeService):
         self._joining = joining
         self.kinds: dict[str, KindStore] = {}
         self.known = KnownKinds(context)
+        self._is_earlier = _earlier_files(context.disk)
         context.serve(wire.SERVICE, self._received)
         context.listen(self)
         membership.watch(OnLease(self._lease_changed))
@@ -131,9 +133,8 @@ class EmbeddedStore(PeerListener, NodeService):
         if kind is not None:
             is_read = kind.machine.is_loaded or kind.driver.file.unavailable_reason is not None
             return wire.Known(hosts) if is_read else None
-        try:  # 0.1.0 has left states here, and the program may be about to register the kind
-            has_states = KIND.fullmatch(name) and self._context.disk.is_earlier(file_name(name), WITH_ROSTER)
-        except ConfigError:
+        has_states = None if self._is_earlier is None else self._is_earlier.get(file_name(name), False)
+        if has_states is None:
             return None
         if has_states and not hosts:
             return wire.Known((str(self._context.name),))
@@ -155,3 +156,16 @@ class EmbeddedStore(PeerListener, NodeService):
     def peer_unreachable(self, peer: Atom) -> None:
         for kind in self.kinds.values():
             kind.founding.unreachable(peer)
+
+
+def _earlier_files(disk: Disk) -> dict[str, bool | None] | None:
+    """Whether 0.1.0 has left each file, whose kind the program may be about to register. None: it can't be read."""
+    try:
+        names = [f"entities/{name}" for name in disk.names("entities") if name.endswith(".db")]
+    except OSError:
+        return None
+    files: dict[str, bool | None] = dict.fromkeys(names)
+    for name in names:
+        with suppress(ConfigError):
+            files[name] = disk.is_earlier(name, WITH_ROSTER)
+    return files

@@ -14,6 +14,7 @@ from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.store import Store
 from barrel_p2p.disk.worker import Result, Worker
 from barrel_p2p.errors import ConfigError
+from barrel_p2p.testing.world.hang import Hang
 
 ANSWER_S: Final = 0.001  # from the end of a thread's work until the event loop knows; a node can die in between
 
@@ -26,6 +27,7 @@ class Drive:
         unreadable: Reads and writes fail with an I/O error.
         flush_fails: A flush fails, and its pages are dropped. Later flushes of that file succeed, and save nothing.
         delay: Seconds for each flush, and for each function or transaction of a worker.
+        hang: Lets all work wait for a while.
     """
 
     def __init__(self) -> None:
@@ -33,6 +35,7 @@ class Drive:
         self.unreadable = False
         self.flush_fails = False
         self.delay = 0.0
+        self.hang = Hang()
         self.boot = 0
         self.cached: dict[str, bytes] = {}  # the content of each file, as of its last close
         self.flushed: dict[str, bytes] = {}
@@ -96,6 +99,7 @@ class _Database(Database):
         return outcomes
 
     def _run(self, statement: Statement) -> Outcome:
+        self._drive.hang.meet(self._name)
         sql = statement.sql
         commits = sql == "COMMIT" or (sql.startswith("INSERT") and not self.native.in_transaction())
         if self._drive.unreadable and (commits or sql.startswith("SELECT")):
@@ -221,15 +225,19 @@ class SimulatedDisk(Checkpoints):
             raise ConfigError(f"could not read {name}: I/O error")
 
     def is_earlier(self, name: str, kind: Format) -> bool:
+        self._drive.hang.meet(name)
         return False  # only this release writes to a drive
 
     def files_set_aside(self, name: str) -> list[Path]:
+        self._drive.hang.meet(name)
         return []  # no fault of a drive damages a file
 
     def exists(self, name: str) -> bool:
+        self._drive.hang.meet(name)
         return name in self._drive.cached
 
     def names(self, folder: str) -> list[str]:
+        self._drive.hang.meet(folder)
         return sorted(name.removeprefix(f"{folder}/") for name in self._drive.cached if name.startswith(f"{folder}/"))
 
     def touch(self, name: str) -> None:
@@ -281,13 +289,16 @@ class _Worker:
     async def run(self, work: Callable[..., Result], *args: Any) -> Result:
         return await self._after(self._drive.delay, work, *args)
 
+    async def run_unflushed(self, work: Callable[..., Result], *args: Any) -> Result:
+        return await self._after(0.0, work, *args)
+
     async def execute(self, database: Database, script: Sequence[Statement]) -> list[Outcome]:
         return await self._after(0.0 if database.native.in_transaction() else self._drive.delay, database.run, script)
 
     async def _after(self, delay: float, work: Callable[..., Result], *args: Any) -> Result:
         async with self._turn:
             await asyncio.sleep(delay)
-            result = work(*args)
+            result = await self._drive.hang.in_thread(work, *args)
         await asyncio.sleep(ANSWER_S)
         return result
 

@@ -63,7 +63,7 @@ class Host:
         self._first_cluster: ClusterId | None = None  # The next start finds itself initialized with this id.
         self._options: dict[str, Any] = {}
         self._loop: VirtualLoop | None = None  # while the process of the node exists
-        self._blocked_until = self._frozen_until = self._full_until = 0
+        self._blocked_until = self._frozen_until = self._full_until = self._hung_until = 0
         self._waiting: dict[asyncio.Future[Any], None] = {}  # of other loops, for results of this one
 
     def __repr__(self) -> str:
@@ -226,6 +226,22 @@ class Host:
 
     def _free_disk(self) -> None:
         self.disk.full = self._clock.ms < self._full_until
+
+    def hang_disk(self, seconds: float) -> None:
+        """Let each use of the disk wait for a while. An event loop that uses it meanwhile is blocked until the end."""
+        self._hung_until = max(self._hung_until, self._clock.ms + int(seconds * 1000))
+        self.disk.hang.begin(self._block_on_disk)
+        self._clock.after(seconds * 1000, self._resume_disk)
+
+    def _block_on_disk(self) -> bool:
+        is_own_loop = self._loop is not None and asyncio._get_running_loop() is self._loop
+        if is_own_loop:
+            self.block((self._hung_until - self._clock.ms) / 1000)
+        return is_own_loop
+
+    def _resume_disk(self) -> None:
+        if self._clock.ms >= self._hung_until:
+            self.disk.hang.end()
 
     def unplug(self) -> None:
         """Cut the host off from all others, until ``plug_in``."""

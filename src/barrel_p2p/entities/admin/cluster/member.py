@@ -87,6 +87,7 @@ class Member:
     async def perform(self, asker: Atom, request: wire.NodeRequest) -> wire.Result:
         match request:
             case wire.Survey():
+                await self._maps.look_at_disk()
                 return wire.Result(inventory=self._inventory())
             case wire.Pause():
                 return self._pauses.pause(asker, request)
