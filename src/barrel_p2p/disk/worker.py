@@ -28,7 +28,7 @@ class Worker(Protocol):
         """Call a function. It needs the GIL after each system call, so this is for rare work."""
 
     async def run_unflushed(self, work: Callable[..., Result], *args: Any) -> Result:
-        """Like ``run``, for work that the cache of the system usually takes. Only a simulated disk tells them apart."""
+        """Like ``run``, for work that the cache of the system usually takes. A cancellation may drop the work."""
 
     def execute(self, database: Database, script: Sequence[Statement]) -> Awaitable[list[Outcome]]:
         """Do ``Database.run`` without the GIL. It wakes the event loop once. Raises StoreError if it can't begin."""
@@ -49,7 +49,10 @@ class LocalWorker:
         make_way(result.done)
         return await asyncio.shield(result)  # The work may be the cleanup of a cancelled task.
 
-    run_unflushed = run
+    async def run_unflushed(self, work: Callable[..., Result], *args: Any) -> Result:
+        result = asyncio.get_running_loop().run_in_executor(self.functions, work, *args)
+        make_way(result.done)
+        return await result
 
     def execute(self, database: Database, script: Sequence[Statement]) -> Awaitable[list[Outcome]]:
         if self._scripts is None:

@@ -137,7 +137,7 @@ class MapsService(NodeService):
         self._has_closed_a_map = False
         self.syncing = copies.syncing
         self.file_checks = FileChecks(context, self._find_file)
-        self._is_looking = False  # at the folder of the maps
+        self._looking: asyncio.Task[None] | None = None  # at the folder of the maps
         self._stored = self._list_files()
         self.deletions = Deletions(context, membership, self._holders)
         self.is_stopped = False
@@ -307,21 +307,22 @@ class MapsService(NodeService):
 
     async def look_at_disk(self) -> None:
         """Let ``only_on_disk`` see what an operator has done to the files. A disk that hangs changes nothing."""
-        if self._is_looking:
-            return
-        self._is_looking = True
-        with suppress(TimeoutError), closing(self._context.disk.worker()) as worker:
+        if self._looking is None or self._looking.done():
+            self._looking = start_task(self._look(), self._context.runtime.loop)
+        with suppress(TimeoutError):
             async with self._context.timeout(LOOK_S):
-                stored = await worker.run_unflushed(self._list_files)
-            self._stored = stored if isinstance(stored, OSError) else stored | set(map(stored_name, self.persistent()))
+                await asyncio.wait([self._looking])
+
+    async def _look(self) -> None:
+        with closing(self._context.disk.worker()) as worker:
+            stored = await worker.run_unflushed(self._list_files)
+        self._stored = stored if isinstance(stored, OSError) else stored | set(map(stored_name, self.persistent()))
 
     def _list_files(self) -> set[str] | OSError:
         try:
             files = self._context.disk.names("maps")
         except OSError as error:
             return error
-        finally:
-            self._is_looking = False
         return {unquote(file.removesuffix(".db")) for file in files if file.endswith(".db")}
 
     # --- readiness ----------------------------------------------------------------------------------------------------
@@ -422,7 +423,7 @@ class MapsService(NodeService):
 
     async def stop(self) -> None:
         try:
-            await cancel_and_wait(*self._catching_up.values(), *self._insisting.values())
+            await cancel_and_wait(self._looking, *self._catching_up.values(), *self._insisting.values())
             await self._erlang_copies.stop()
             await self._copies.drain(LAST_WRITES_S)
         finally:
