@@ -13,7 +13,7 @@ import msgspec
 
 from barrel_p2p.copies.holders import Holders
 from barrel_p2p.disk.formats import Format
-from barrel_p2p.disk.pending import PendingWrite
+from barrel_p2p.disk.jobs import Background, Steps, off_loop, take, take_now
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, StoreError
 from barrel_p2p.membership.service import Membership
@@ -40,22 +40,24 @@ class Deletions:
         self._members = membership.table
         self._holders = holders
         self._notes = self._load()
-        self._pending = PendingWrite(context, context.runtime.loop, self._save, _warn_of_disk)
+        self._background = Background(context.runtime.loop, self._save)
 
     def add(self, name: Atom) -> None:
+        """This blocks, as the deletion of the file does."""
         put_newest(self._notes, str(name), self._holders_of(name, ()), MAX_NOTES)
-        self._pending.ask()
+        take_now(self._background.end())
+        take_now(self._save())
 
     def review(self) -> Notes:
         """Return the notes. Each first gets the present holders, because a map may have been opened again."""
         notes = {name: self._holders_of(Atom(name), earlier) for name, earlier in self._notes.items()}
         if notes != self._notes:
             self._notes = dict(notes)
-            self._pending.ask()
+            self._background.wake()
         return notes
 
     async def close(self) -> None:
-        await self._pending.close()
+        await take(self._background.end())
 
     def _holders_of(self, name: Atom, earlier: tuple[str, ...]) -> tuple[str, ...]:
         nodes = [*self._holders.of(name), *self._holders.lost(name)]
@@ -73,14 +75,13 @@ class Deletions:
             log.warning("can't read %s, so a backup may need --without for a deleted map: %s", FILE, error)
             return {}
 
-    async def _save(self) -> None:
-        with closing(self._context.disk.worker()) as worker:
-            await worker.run(self._write, msgspec.json.encode(self._notes))
+    def _save(self) -> Steps[None]:
+        try:
+            with closing(self._context.disk.worker()) as worker:
+                yield from off_loop(worker.run, self._write, msgspec.json.encode(self._notes))
+        except _FAULTS as error:
+            log.warning("can't write %s, so a backup may need --without for a deleted map: %s", FILE, error)
 
     def _write(self, notes: bytes) -> None:
         with closing(self._context.disk.open(FILE, FORMAT)) as store:
             store.write([(_ROW, notes)])
-
-
-def _warn_of_disk(error: Exception) -> None:
-    log.warning("can't write %s, so a backup may need --without for a deleted map: %s", FILE, error)

@@ -69,6 +69,10 @@ class ByteMachine(Generic[EventT]):
         """Return the next event, or ``NeedData``."""
         return self._events.popleft() if self._events else NEED_DATA
 
+    def peek(self) -> EventT | Failed | NeedData:
+        """Return what ``next_event`` will."""
+        return self._events[0] if self._events else NEED_DATA
+
     def connection_lost(self, why: str = "") -> None:
         """Tell the machine that the connection is gone."""
         raise NotImplementedError

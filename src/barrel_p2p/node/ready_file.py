@@ -67,7 +67,7 @@ class ReadyFile(NodeService):
             raise ConfigError(f"ready_file: {path.parent} must be a directory that this user can write", "ready_file")
 
     def check(self) -> None:
-        """Remove the file at once if the node is no longer ready."""
+        """Have the file removed now if the node is no longer ready."""
         if self._is_wanted and not self._is_ready():
             self._timer.cancel()
             self._renew()

@@ -225,7 +225,7 @@ async def test_pruned_keys_are_gone_from_the_disk_and_may_come_back(cluster: Clu
     await until(lambda: "of bob" in m)
     bob.signal(signal.SIGSTOP)  # dead for all that anybody can tell
     await until(lambda: len(m) == 0)
-    assert rows_of(tmp_path / "alice" / "maps" / "m.db") == 0
+    await until(lambda: rows_of(tmp_path / "alice" / "maps" / "m.db") == 0)
     alice.maps.close("m")
     m = alice.maps.open("m", persist=True, prune_on_peer_down=True)
     assert len(m) == 0

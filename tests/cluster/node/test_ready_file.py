@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from pathlib import Path
 
 import pytest
@@ -77,6 +78,14 @@ class Cart(GenServer):
     async def init(self, key: str, state: object = None) -> None: ...
 
 
+def goes_while_the_loop_is_blocked(file: Path) -> bool:
+    for _ in range(2000):
+        if not file.exists():
+            return True
+        time.sleep(0.005)
+    return False
+
+
 async def test_a_hold_and_a_late_kind_take_the_file_away_at_once(tmp_path: Path) -> None:
     file = tmp_path / "ready"
     node = Node("alice@127.0.0.1", cookie="secret", data_dir=tmp_path / "alice", discovery_dir=None, ready_file=file)
@@ -88,11 +97,11 @@ async def test_a_hold_and_a_late_kind_take_the_file_away_at_once(tmp_path: Path)
         await until(file.exists)
         with node.hold_readiness():
             with node.hold_readiness():
-                assert not node.ready and not file.exists()
+                assert not node.ready and goes_while_the_loop_is_blocked(file)
             assert not node.ready
         await until(file.exists)
         node.entities.register("cart", Cart)
-        assert not node.ready and not file.exists()
+        assert not node.ready and goes_while_the_loop_is_blocked(file)
         await until(file.exists)
         assert node.ready
     finally:

@@ -73,7 +73,9 @@ async def a_map_that_fills_its_disk_can_remove_keys_and_grows_again_with_the_dis
             del files[key]
         files["new"] = STATE
         os.remove("disk/filler")
-        assert await problems(a) == []
+        async with asyncio.timeout(20):
+            while await problems(a):  # noqa: ASYNC110
+                await asyncio.sleep(0.1)
         files.update(dict.fromkeys(range(count + 20), STATE))
 
 

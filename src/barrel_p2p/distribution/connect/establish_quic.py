@@ -89,10 +89,16 @@ class _KeyExchange(Establishing):
             self._end(AuthError("early_data", text, self._auth.peer))
 
     def _write(self) -> None:
-        if self._proven is not None:
+        if self._proven is None:
+            if data := self._auth.data_to_send():
+                self.connection.write(self._auth_out, data)
+        elif not self._awaits_pin(self._proven):
             super()._write()
-        elif data := self._auth.data_to_send():
-            self.connection.write(self._auth_out, data)
+
+    def _awaits_pin(self, proven: Authenticated) -> bool:
+        """The last message tells the peer that it is connected, so it follows the pin."""
+        changes_pin = bool(proven.endorsed) or (proven.first_contact and proven.public_key is not None)
+        return changes_pin and (self._pinning is not None or isinstance(self._handshake.peek(), Connected))
 
     def _handle(self, event: Any) -> None:
         if isinstance(event, Authenticated):
@@ -144,6 +150,7 @@ class _KeyExchange(Establishing):
         writing.add_done_callback(asyncio.Future.exception)  # The handshake may end before it asks.
 
     def _pinned(self, writing: asyncio.Future[None], event: Connected) -> None:
+        super()._write()
         if writing.done():
             writing.result()
             assert self._proven is not None and self._proven.public_key is not None
