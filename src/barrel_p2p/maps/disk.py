@@ -232,7 +232,10 @@ class MapFile:
 
     def _begin_anew(self, error: StoreError) -> Steps[None]:
         """Set the damaged file aside and write what is in memory to a new one."""
-        yield from self._off_loop(lambda: self._use(self._store.begin_anew(error)))
+        try:
+            yield from self._off_loop(lambda: self._use(self._store.begin_anew(error)))
+        except (ConfigError, OSError) as failure:  # SQLite takes some I/O errors for damage.
+            raise StoreError(f"{error}, and the file can't be replaced: {failure}") from None
         rows = [self._row(entry) for entry in self._state.map.entries()]
         yield from self._off_loop(partial(self._store.write, rows, notes=[self._behind_note()]))
 
@@ -514,11 +517,16 @@ class MapFile:
                 yield from self._update({}, with_vector=True)
         self.is_open = False
         try:
+            yield from self._close_store()
+        except StoreError as error:
+            log.error("%s", error)
+
+    def _close_store(self) -> Steps[None]:
+        try:
             yield from self._off_loop(self._store.close)
         except StoreError as error:
             if not error.corrupt:
-                log.error("%s", error)
-                return
+                raise
             yield from self._begin_anew(error)
             yield from self._off_loop(self._store.close)
 

@@ -93,6 +93,13 @@ class ReminderFile(MapFile):
 
     def _catch_up(self) -> Steps[None]:
         staged, self._staged = self._staged, []
+        try:
+            yield from self._catch_up_with(staged)
+        except Exception as error:  # No caller may wait for ever.
+            self._refuse(staged, error)
+            raise
+
+    def _catch_up_with(self, staged: Sequence[_Staged]) -> Steps[None]:
         if staged and not self.is_open:
             try:
                 yield from self._open()
