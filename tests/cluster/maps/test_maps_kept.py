@@ -211,7 +211,7 @@ async def test_the_file_grows_with_the_keys_and_not_with_the_writes(tmp_path: Pa
     assert rows_of(path) == 50, "tombstones"
     await asyncio.sleep(2 * HARD_HORIZONS / 1000)
     await until(lambda: m.statistics().tombstones == 0, 10)
-    assert rows_of(path) == 0, "collected tombstones are deleted"
+    await until(lambda: rows_of(path) == 0)  # Collected tombstones are deleted.
 
 
 @pytest.mark.slow
@@ -293,6 +293,7 @@ async def test_merges_that_the_disk_refuses_are_written_later(
         other.update(dict.fromkeys(range(50), "y"))
         del other[99]
         await until(lambda: m.get(0) == "y" and 99 not in m)
+        await until(lambda: "could not write" in caplog.text)
         assert rows_of(path) == 0
     await until(lambda: rows_of(path) == 100, 5)
     errors = [record for record in caplog.records if "could not write" in record.message]
