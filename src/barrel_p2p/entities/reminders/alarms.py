@@ -309,11 +309,17 @@ class Alarms:
             return None
         if self._queue and self._slots.has_free() and self._queue.first_ms() <= self._due.first_ms():
             return self._queue
+        if self._due and not self._slots.has_free() and self._is_catching_up():  # Reading a backlog would delay that.
+            self._timers.ensure("catching up", SLOW_S, self._ring_due)
+            return None
         return self._due or None
 
     def _most_new(self) -> int:
+        return MAX_NEW_UNREADY if self._is_catching_up() else MAX_NEW
+
+    def _is_catching_up(self) -> bool:
         self._has_been_ready = self._has_been_ready or self._states.is_ready()
-        return MAX_NEW if self._has_been_ready else MAX_NEW_UNREADY
+        return not self._has_been_ready
 
     def _ring_due(self) -> None:
         while (table := self._next_table()) is not None:
