@@ -105,6 +105,8 @@ BREAKS = (
     ),
     # Listeners
     Break("a `listen` block without `max_mailbox`"),
+    # Disks
+    Break("`sqlite3` or another SQLite"),
 )
 
 #: The differences of the API that a row allows.
