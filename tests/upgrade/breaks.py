@@ -55,6 +55,15 @@ BREAKS = (
         "a program that an offloaded function has started",
         tests=("cluster/portability/test_programs.py::test_a_key_stops_a_node_gracefully[SIGINT]",),
     ),
+    Break(
+        "a tool that reads the file of a running map",
+        tests=(
+            "cluster/maps/test_maps_kept.py::test_pruned_keys_are_gone_from_the_disk_and_may_come_back",
+            "cluster/maps/test_maps_kept.py::test_the_file_grows_with_the_keys_and_not_with_the_writes",
+            "cluster/maps/test_maps_kept.py::test_merges_that_the_disk_refuses_are_written_later",
+            "cluster/cluster/test_reminders.py::test_wrong_reminders_are_refused_and_a_full_disk_is_reported",
+        ),
+    ),
     # Values and maps
     Break(
         "an object that isn't frozen",
