@@ -4,18 +4,23 @@ The module ``sqlite3`` would need the GIL after each statement. Its SQLite may a
 pages when one connection checkpoints while another commits ("The WAL-Reset Bug" in https://sqlite.org/wal.html).
 
 An open file belongs to this process, whose connections share the index of its log in memory. See ``sqlite_locks``.
+A forked child has a stale copy of that index, and its writes would overwrite the parent's. So in a child, the parent's
+connections count as closed, and their files can't be opened.
 """
 
 from __future__ import annotations
 
 import contextlib
+import weakref
 from collections.abc import Iterator, Sequence
 from enum import IntEnum
+from functools import cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from barrel_p2p._native import SqlError as SqlError
 from barrel_p2p._native import Sqlite
+from barrel_p2p.support.platform.forks import call_in_children, keep_from_children
 from barrel_p2p.support.platform.sqlite_locks import exclusive_name
 
 BUSY_SECONDS: Final = 1.0  # another program may hold the write lock for this long
@@ -60,7 +65,16 @@ class Database:
     """An existing file, or without a path a database in memory. The methods block, and raise ``SqlError``."""
 
     def __init__(self, path: Path | None, *, read_only: bool = False) -> None:
-        self.native = Sqlite(path and exclusive_name(path), read_only, round(BUSY_SECONDS * 1000))
+        name = path and exclusive_name(path)
+        if name in _of_parent:
+            error = SqlError("it was open when this process was forked, and belongs to the parent")
+            error.code = Code.CANTOPEN
+            raise error
+        self.native = self._own = Sqlite(name, read_only, round(BUSY_SECONDS * 1000))
+        if name is not None:
+            _closed()  # Another thread may hold a lock of SQLite during a fork, so a child can't make it.
+            _open[self] = name
+            keep_from_children(self)
         self.execute("PRAGMA fullfsync = ON")  # the fsync of macOS leaves the data in the drive's cache
 
     def run(self, script: Sequence[Statement]) -> list[Outcome]:
@@ -81,6 +95,32 @@ class Database:
 
     def close(self) -> None:
         self.native.close()
+        _open.pop(self, None)
+
+    def descriptors(self) -> tuple[int, ...]:
+        """SQLite's are unknown. A child only keeps ``_own`` alive, because its finalizer would delete the log."""
+        return ()
+
+
+_open: weakref.WeakKeyDictionary[Database, Path] = weakref.WeakKeyDictionary()
+_of_parent: set[Path] = set()
+
+
+@cache
+def _closed() -> Sqlite:
+    native = Sqlite(None, False, 0)
+    native.close()
+    return native
+
+
+def _disown_all() -> None:
+    for database, name in list(_open.items()):
+        database.native = _closed()
+        _of_parent.add(name)
+    _open.clear()
+
+
+call_in_children(_disown_all)
 
 
 def close_without_checkpoint(database: Database, path: Path) -> None:

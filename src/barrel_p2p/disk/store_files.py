@@ -75,6 +75,7 @@ class LocalFiles:
         self._page_size = 0
         # A broken disk may refuse a mark, so this process goes by its memory.
         self._marked = {file for file in (path, self._log) if os.path.lexists(_mark_of(file))}
+        self._process = os.getpid()  # A forked child may run on for a moment, and must leave the files alone.
         keep_from_children(self)
 
     def descriptors(self) -> list[int]:
@@ -121,6 +122,8 @@ class LocalFiles:
             raise failure
 
     def _flush(self, file: Path) -> None:
+        if self._process != os.getpid():
+            return
         try:
             filesystem.flush(self._held[file])
         except OSError:
@@ -130,10 +133,13 @@ class LocalFiles:
     def _mark(self, file: Path) -> None:
         """This also empties a copy that has failed, which must not keep its space."""
         self._marked.add(file)
-        with contextlib.suppress(OSError):
-            _close(_open_emptied(_mark_of(file)))
+        if self._process == os.getpid():
+            with contextlib.suppress(OSError):
+                _close(_open_emptied(_mark_of(file)))
 
     def rewrite(self) -> None:
+        if self._process != os.getpid():
+            raise OSError(errno.EPERM, "it belongs to the parent of this process")
         sizes = {self.path: self.path.stat().st_size} if self.path in self._marked else {}
         sizes[self._log] = self._log_size()
         try:
