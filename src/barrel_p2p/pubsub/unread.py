@@ -72,7 +72,10 @@ class Unread:
             self._end_listener()
 
     def _end_listener(self) -> None:
-        text = "the %s has stopped reading, and is ended: its queue takes send_hard_limit, so publishers wait for it"
+        text = (
+            "the %s has stopped reading, and is ended: its queue takes send_hard_limit, so publishers wait for it. "
+            "To choose what a full queue does, pass max_mailbox and when_full"
+        )
         log.warning(text, self._process.label)
         self._process.mailbox.clear()  # A suspended generator would keep it until its next read.
         self._chunks.clear()
