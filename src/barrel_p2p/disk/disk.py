@@ -168,7 +168,9 @@ class LocalDisk:
         if self._next_look is not None:
             self._next_look.cancel()
             self._next_look = None
-        for executor in [self._watcher, *self._workers]:
-            executor.shutdown()
+        self._watcher.shutdown()
+        for executor in list(self._workers):
+            if executor.is_shut_down:  # An open worker belongs to a task of the program, such as a backup.
+                executor.shutdown()
         self._checkpoints.stop()
         self._reserve.close()

@@ -128,12 +128,12 @@ class OrderedExecutor(Executor):
         self._changed = threading.Condition()
         self._queue: deque[_Job] = deque()
         self._threads = 0
-        self._is_shut_down = False
+        self.is_shut_down = False
 
     def submit(self, work: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
         future: Future[Result] = Future()
         with self._changed:
-            if self._is_shut_down:
+            if self.is_shut_down:
                 raise RuntimeError(f"{self._name} takes no work after its shutdown")
             self._queue.append(_Job(future, partial(work, *args, **kwargs)))
             if self._threads == self._max_threads:
@@ -146,7 +146,7 @@ class OrderedExecutor(Executor):
         if os.getpid() != self._pid:  # A forked child has the queue, but not the thread.
             return
         with self._changed:
-            self._is_shut_down = True
+            self.is_shut_down = True
             if cancel_futures:
                 for job in self._queue:
                     job.future.cancel()
