@@ -132,6 +132,10 @@ class DurableFile:
                 self._fail(error)
                 raise
 
+    def note_emptied_log(self) -> None:
+        with self._flushing:
+            self._files.note_emptied_log()
+
     @contextlib.contextmanager
     def checkpointing(self) -> Iterator[None]:
         """Recover, and let a block make checkpoints. Raises OSError if the file stays failed."""

@@ -6,7 +6,7 @@ each file for as long as it is open, and also learns of a failure that one of SQ
 A file whose flush has failed gets a *mark*: an empty file ``<name>-new``. The mark outlives the process, as do the
 pages that only seem to be on the disk. ``rewrite`` copies the file into its mark, flushes the copy, and renames it.
 The copy has the same bytes, so the store is whole at each step. A new file doesn't depend on what a file system
-makes of the blocks of a failed write.
+makes of the blocks of a failed write. Some kernels refuse to read those, so the copy of a log may end before them.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import errno
 import os
 import shutil
 from pathlib import Path
-from typing import Final, Protocol
+from typing import IO, Final, Protocol
 
 from barrel_p2p.disk.database import LOG_LENGTH, Database, SqlError, close_without_checkpoint
 from barrel_p2p.disk.files import flush_if_possible, unusable
@@ -29,6 +29,8 @@ from barrel_p2p.support.platform.sqlite_locks import TELLS_EACH_DESCRIPTOR, lock
 # What may follow the name of a database: its log, the log's index of Windows and of earlier releases, and the marks.
 SUFFIXES: Final = ("-wal", "-shm", "-new", "-wal-new")
 COPY_BYTES: Final = 1 << 20  # at a time
+PAGE_BYTES: Final = 4096  # at a time, where a page may be unreadable
+FULL: Final = 2  # With this value of ``PRAGMA synchronous``, SQLite flushes each commit.
 
 # "The WAL File Format" in https://www.sqlite.org/fileformat2.html
 _LOG_HEADER: Final = 32
@@ -52,6 +54,9 @@ class StoreFiles(Protocol):
     def flush_log(self) -> None:
         """Wait until the commits so far are on the disk."""
 
+    def note_emptied_log(self) -> None:
+        """A checkpoint may have truncated the log."""
+
     def check(self) -> None:
         """Find out whether an I/O error of SQLite was a failed flush, and raise OSError if it may have been one."""
 
@@ -73,6 +78,7 @@ class LocalFiles:
         self._held: dict[Path, int] = {}
         self._lock: int | None = None
         self._page_size = 0
+        self._flushed_bytes = 0  # The confirmed commits lie in so much of the log.
         # A broken disk may refuse a mark, so this process goes by its memory.
         self._marked = {file for file in (path, self._log) if os.path.lexists(_mark_of(file))}
         self._process = os.getpid()  # A forked child may run on for a moment, and must leave the files alone.
@@ -98,6 +104,7 @@ class LocalFiles:
             for file in (self.path, self._log) if has_log else (self.path,):
                 self._held[file] = filesystem.open_to_flush(file)
                 self._presence.add(file)
+            self._flushed_bytes = self._held_log_bytes()
         except FileNotFoundError:  # A reader has come before the lock, and writes would go to a deleted log.
             text = f"could not open {self.path}, because this process has read it meanwhile: try again"
             raise ConfigError(text) from None
@@ -106,7 +113,15 @@ class LocalFiles:
 
     def flush_log(self) -> None:
         if self._log in self._held:  # Without a log, each commit waits for the disk by itself.
+            size = self._held_log_bytes()
             self._flush(self._log)
+            self._flushed_bytes = size
+
+    def note_emptied_log(self) -> None:
+        self._flushed_bytes = min(self._flushed_bytes, self._held_log_bytes())
+
+    def _held_log_bytes(self) -> int:
+        return os.fstat(self._held[self._log]).st_size if self._log in self._held else 0
 
     def check(self) -> None:
         failure = None
@@ -144,7 +159,7 @@ class LocalFiles:
         sizes[self._log] = self._log_size()
         try:
             for file, size in sizes.items():
-                _copy(file, _mark_of(file), size)
+                _copy(file, _mark_of(file), size, self._confirmed_bytes(size) if file == self._log else size)
             self.close(checkpoint=False)  # Until here, the store can still be read.
             for file in sizes:
                 filesystem.replace(_mark_of(file), file)
@@ -154,6 +169,15 @@ class LocalFiles:
                 self._mark(file)
             raise
         self._marked.clear()
+
+    def _confirmed_bytes(self, size: int) -> int:
+        """How much of the log its copy must have. An earlier process has left it as after a power failure."""
+        if self._database is None:
+            return 0
+        with contextlib.suppress(SqlError):
+            if self._database.execute("PRAGMA synchronous")[0][0] < FULL:
+                return min(size, self._flushed_bytes)
+        return size
 
     def _log_size(self) -> int:
         """The bytes up to the last commit. A transaction whose flush has failed lies beyond, and must stay undone."""
@@ -204,15 +228,29 @@ def _close(descriptor: int) -> None:
         os.close(descriptor)
 
 
-def _copy(source: Path, target: Path, size: int) -> None:
-    """Write and flush up to ``size`` bytes. The system's own copy could share the blocks of the source."""
+def _copy(source: Path, target: Path, size: int, required: int) -> None:
+    """Write and flush up to ``size`` bytes. After the ``required`` ones, it ends at a page that can't be read.
+
+    The system's own copy could share the blocks of the source.
+    """
     usage = shutil.disk_usage(target.parent)
     if usage.total and usage.free < size:  # Each attempt would fill the disk for everybody.
         raise OSError(errno.ENOSPC, "No space for a copy")
     with open(_open_emptied(target), "wb") as copy:
         if size:
-            with open(filesystem.open_to_read(source), "rb") as original:
-                for start in range(0, size, COPY_BYTES):
-                    copy.write(original.read(min(COPY_BYTES, size - start)))
+            with open(filesystem.open_to_read(source), "rb", buffering=0) as original:
+                while data := _read(original, copy.tell(), size, required):
+                    copy.write(data)
         copy.flush()
         filesystem.flush(copy.fileno())
+
+
+def _read(file: IO[bytes], position: int, size: int, required: int) -> bytes:
+    if position < required:
+        return file.read(min(COPY_BYTES, required - position))
+    try:
+        return file.read(min(PAGE_BYTES - position % PAGE_BYTES, size - position))
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+        return b""

@@ -181,6 +181,9 @@ class _Files:
             raise OSError(errno.EIO, "I/O error")
         database.flush()
 
+    def note_emptied_log(self) -> None:
+        """A simulated file has no log."""
+
     def check(self) -> None:
         if self._database is not None and self._database.has_failed_flush:
             self.flush_log()
