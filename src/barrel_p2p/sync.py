@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import sys
 import threading
 from collections.abc import AsyncIterable, Callable, Coroutine
 from concurrent.futures import Future
@@ -20,7 +19,7 @@ from barrel_p2p.node.node import Node
 from barrel_p2p.process.call import call, cast
 from barrel_p2p.process.current import current
 from barrel_p2p.support.private_frames import private_frames
-from barrel_p2p.support.threads import make_way, start_without_context
+from barrel_p2p.support.threads import make_way, start_without_context, threads_are_greenlets
 from barrel_p2p.support.waiting import wait_until
 
 __all__ = ["Client", "client"]
@@ -265,8 +264,7 @@ async def _await_cluster(node: Node) -> None:
 
 def _in_os_thread(function: Callable[[], None]) -> None:
     """Under gevent a thread is only a greenlet, and all other greenlets would take its event loop for their own."""
-    monkey = sys.modules.get("gevent.monkey")
-    if monkey is None or not monkey.is_module_patched("threading"):
+    if not threads_are_greenlets():
         function()
         return
     from gevent.threadpool import ThreadPool

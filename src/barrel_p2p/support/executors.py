@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 from msgspec import Struct
 
 from barrel_p2p._native import has_gil
-from barrel_p2p.support.threads import start_without_context
+from barrel_p2p.support.threads import start_without_context, threads_are_greenlets
 
 Result = TypeVar("Result")
 
@@ -59,6 +59,9 @@ class _Threads(Executor):
 
     def submit(self, work: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
         job = _Job(Future(), partial(work, *args, **kwargs))
+        if threads_are_greenlets():  # A spare would end unnoticed with the OS thread that has started it.
+            start_without_context(threading.Thread(target=job.run, name="barrel_p2p-io"))
+            return job.future
         with self._changed:
             self._queue.append(job)
             self._changed.notify()

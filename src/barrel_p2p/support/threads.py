@@ -50,6 +50,12 @@ def start_without_context(thread: threading.Thread) -> None:
     Context().run(thread.start)
 
 
+def threads_are_greenlets() -> bool:
+    """Whether gevent has patched ``threading``."""
+    monkey = sys.modules.get("gevent.monkey")
+    return monkey is not None and monkey.is_module_patched("threading")
+
+
 def is_context_inherited() -> bool:
     """Whether the caller runs in the context that its thread got from its creator, as in free-threaded Python.
 
