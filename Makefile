@@ -86,9 +86,9 @@ test-allocator: setup  ## The codec's quick tests with Python's debug allocator,
 
 test-newest: test-newest-erlang test-newest-python  ## Tests with the newest Erlang, Elixir and Python of conda-forge (needs micromamba)
 
-test-free-threaded: free-threaded  ## clippy, the quick tests and all tests of threads, on Python 3.14t with the GIL off (Linux, needs micromamba)
+test-free-threaded: free-threaded  ## clippy, the quick tests in real time and all tests of threads, on Python 3.14t with the GIL off (Linux, needs micromamba)
 	.ci/newest cargo clippy --profile quick -- -D warnings
-	$(PYTEST_FREE_THREADED) -m "not slow" $(call workers,4)
+	$(PYTEST_FREE_THREADED) -m "not slow and (free_threaded or not cpu_bound)" $(call workers,4)
 	$(PYTEST_FREE_THREADED) -m "free_threaded and slow" $(call workers,2)
 
 test-upgrade: releases erlang  ## Build the releases from the history; check their programs, their files and a rolling upgrade
@@ -257,7 +257,7 @@ bench-load: optimized postgres  ## Three hosts at three times their capacity (so
 ##@ A release
 
 release-check:  ## All checks of a release (root only, some hours)
-	.ci/run
+	TEST_ALL_RELEASES=1 .ci/run
 	.ci/run audit docs test-released test-as-user test-windows test-tools test-allocator alerts fuzz oracle sim sim-long sim-seeds sim-shifts sim-sick sim-recovery chaos
 	$(MAKE) sim-shifts SHIFTS="4 20" QUICK=1
 	$(MAKE) workloads SEEDS=50

@@ -33,7 +33,7 @@ V0_11_0 = "e4b24864"
 V0_12_0 = "501ef2f8"
 V0_13_0 = "5f41eab9"
 #: Every release, the oldest first.
-COMMITS = (
+RELEASES = (
     V0_1_0_FIRST,
     V0_1_0,
     V0_2_0,
@@ -49,6 +49,9 @@ COMMITS = (
     V0_12_0,
     V0_13_0,
 )
+#: These brought no new format, and no test names them. Only ``TEST_ALL_RELEASES=1`` builds and tries them.
+WITHOUT_A_NEW_FORMAT = (V0_5_0, V0_6_0, V0_7_0, V0_9_0, V0_10_0, V0_11_0)
+COMMITS = tuple(each for each in RELEASES if each not in WITHOUT_A_NEW_FORMAT or os.environ.get("TEST_ALL_RELEASES"))
 
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = Path(os.environ.get("TEST_RELEASES") or ROOT / ".cache" / "releases").resolve()
