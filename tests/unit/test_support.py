@@ -83,6 +83,30 @@ async def test_tasks_leave_their_owner_when_they_end() -> None:
     assert slow.cancelled() and not tasks
 
 
+async def test_the_end_of_tasks_includes_a_successor_and_one_that_has_just_ended() -> None:
+    tasks = Tasks(asyncio.get_running_loop())
+    successors = []
+
+    async def hand_over() -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            successors.append(tasks.start(asyncio.Event().wait()))
+
+    async def nothing() -> None:
+        pass
+
+    ended = tasks.start(nothing())
+    await asyncio.sleep(0)
+    assert ended.done() and ended in tasks
+    await tasks.end()
+
+    first = tasks.start(hand_over())
+    await asyncio.sleep(0)
+    await tasks.end()
+    assert first.cancelled() and successors[0].cancelled()
+
+
 async def test_ensure_keeps_a_timer_that_runs() -> None:
     timers, fired = Timers(LoopClock(asyncio.get_running_loop())), asyncio.Queue[str]()
     for text in "first", "second":

@@ -45,6 +45,12 @@ class Tasks(dict["asyncio.Task[Any]", None]):
         for task in self:
             task.cancel()
 
+    async def end(self) -> None:
+        """Cancel all tasks, also those that start meanwhile, and wait until they have ended."""
+        # A task that has ended leaves only in a later turn of the loop, and a wait for it takes no turn.
+        while running := [task for task in self if not task.done()]:
+            await cancel_and_wait(*running)
+
 
 async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
     """Cancel tasks, and wait until they have ended. ``None`` stands for a task that was never started.

@@ -15,7 +15,7 @@ from barrel_p2p.entities.admin.together import together
 from barrel_p2p.errors import BarrelError, Refused
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.blocks import asynccontextmanager
-from barrel_p2p.support.tasks import Tasks, cancel_and_wait
+from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.term.types import Atom
 
 RENEW_S: Final = 2.0
@@ -58,8 +58,7 @@ class Pause:
                     await self._context.sleep(delay)
             yield
         finally:
-            while self._renewals:
-                await cancel_and_wait(*self._renewals)
+            await self._renewals.end()
             await asyncio.gather(*map(self._resume, self._nodes))
 
     def check(self) -> None:
