@@ -86,10 +86,12 @@ test-allocator: setup  ## The codec's quick tests with Python's debug allocator,
 
 test-newest: test-newest-erlang test-newest-python  ## Tests with the newest Erlang, Elixir and Python of conda-forge (needs micromamba)
 
-test-free-threaded: free-threaded  ## clippy, the quick tests in real time and all tests of threads, on Python 3.14t with the GIL off (Linux, needs micromamba)
+test-threads: free-threaded  ## clippy and the tests of threads, on Python 3.14t with the GIL off (Linux, needs micromamba)
 	.ci/newest cargo clippy --profile quick -- -D warnings
-	$(PYTEST_FREE_THREADED) -m "not slow and (free_threaded or not cpu_bound)" $(call workers,4)
-	$(PYTEST_FREE_THREADED) -m "free_threaded and slow" $(call workers,2)
+	$(PYTEST_FREE_THREADED) -m free_threaded $(call workers,2)
+
+test-free-threaded: test-threads  ## `make test-threads`, and then all quick tests on that Python
+	$(PYTEST_FREE_THREADED) -m "not slow" $(call workers,4)
 
 test-upgrade: releases erlang  ## Build the releases from the history; check their programs, their files and a rolling upgrade
 	@$(PYTEST_UPGRADE) $(call workers,3)
@@ -139,6 +141,9 @@ mutate: setup $(VENV)/.mutate  ## Small changes to a module that no test notices
 
 sim: setup  ## Simulated clusters of the protocol machines, faults included: the standard scenarios, as a table
 	$(BIN)/barrel sim --all
+
+sim-large: setup  ## The simulated tests that are too costly for CI (some six minutes of CPU time)
+	$(PYTEST) -m large $(call workers,auto)
 
 sim-long: setup  ## The long forms, for a release: 200 whole nodes, a day beside a malicious member, 200 races for global names (some 90 minutes of CPU time)
 	$(BIN)/barrel sim services --nodes 200
@@ -258,7 +263,7 @@ bench-load: optimized postgres  ## Three hosts at three times their capacity (so
 
 release-check:  ## All checks of a release (root only, some hours)
 	TEST_ALL_RELEASES=1 .ci/run
-	.ci/run audit docs test-released test-as-user test-windows test-tools test-allocator alerts fuzz oracle sim sim-long sim-seeds sim-shifts sim-sick sim-recovery chaos
+	.ci/run audit docs test-released test-free-threaded test-as-user test-windows test-tools test-allocator alerts fuzz-quick fuzz oracle sim sim-large sim-long sim-seeds sim-shifts sim-sick sim-recovery chaos
 	$(MAKE) sim-shifts SHIFTS="4 20" QUICK=1
 	$(MAKE) workloads SEEDS=50
 	for seed in 1 2 3 4 5; do $(MAKE) chaos-entities SEED=$$seed || exit; done
@@ -310,7 +315,7 @@ test-slow: test-slow-cpu-bound test-slow-real-time
 
 test-slow-cpu-bound: setup programs
 	$(CARGO_TEST) -- --ignored
-	$(PYTEST) -m "cpu_bound and slow" $(call workers,auto)
+	$(PYTEST) -m "cpu_bound and slow and not large" $(call workers,auto)
 
 test-slow-real-time: setup programs
 	$(PYTEST) -m "slow and not cpu_bound" $(call workers,4)

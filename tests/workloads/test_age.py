@@ -17,7 +17,7 @@ from harness.features import ROWS, Shop, Uses, use
 from harness.replication.past import DAY_S, YEAR, count_disk_writes, give_past, new_host, skip_time, states_with_past
 from workloads.simulated import seeds
 
-pytestmark = [pytest.mark.slow, pytest.mark.cpu_bound]
+pytestmark = [pytest.mark.slow, pytest.mark.cpu_bound, pytest.mark.large]
 
 DAYS = int(os.environ.get("TEST_DAYS", "10"))
 SETTLE_S = 2 * VECTOR_PERIOD_S  # until the nodes have forgotten the day's pods, as far as they do that by a timer

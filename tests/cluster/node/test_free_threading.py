@@ -1,4 +1,4 @@
-"""A program means the same with the GIL and without it. ``make test-free-threaded`` runs this on Python 3.14t."""
+"""A program means the same with the GIL and without it. ``make test-threads`` runs this on Python 3.14t."""
 
 import asyncio
 import contextvars

@@ -25,7 +25,7 @@ from barrel_p2p import (
 from harness.process.processes import Adder, idle
 from harness.stories import story
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.large]
 
 LEASE_S = 10
 

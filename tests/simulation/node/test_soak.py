@@ -8,7 +8,7 @@ from barrel_p2p.term.node_name import FINGERPRINT_DIGITS
 from barrel_p2p.testing.world import World
 from soak import load
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.large]
 
 HOURS, STEP_S = 84, 20
 

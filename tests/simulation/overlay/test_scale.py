@@ -12,7 +12,7 @@ import pytest
 from barrel_p2p.testing import run
 from barrel_p2p.testing.scenario import Broadcasts, Fault, JoinPlan, Scenario
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.large]
 
 
 def test_a_thousand_nodes_joined_through_one_contact_are_a_random_graph() -> None:
