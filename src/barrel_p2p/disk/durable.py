@@ -1,8 +1,8 @@
 """After a failed flush, a store confirms nothing until its files have been written anew.
 
 Linux drops the pages that it could not write. They stay readable until it needs their memory, and the next flush
-succeeds. SQLite reads its log only up to the first bad frame, so a power failure would then undo all later commits too
-(Rebello and others, "Can Applications Recover from fsync Failures?", USENIX ATC 2020).
+succeeds. SQLite reads its log only up to the first bad frame, so a power failure would then undo all later commits too.
+See Rebello and others, "Can Applications Recover from fsync Failures?", USENIX ATC 2020.
 
 A file is in one of three states:
 

@@ -1,7 +1,7 @@
 """The two files of a store, its database and its write-ahead log: how they are flushed, and how they are written anew.
 
 Linux reports a failed write-back once to each descriptor that was open at the time. So a store holds a descriptor of
-each file for as long as it is open, and also learns of a failure that one of SQLite's descriptors has met first.
+each file for as long as it is open. It then learns of a failure even if one of SQLite's descriptors has met it first.
 
 A file whose flush has failed gets a *mark*: an empty file ``<name>-new``. The mark outlives the process, as do the
 pages that only seem to be on the disk. ``rewrite`` copies the file into its mark, flushes the copy, and renames it.

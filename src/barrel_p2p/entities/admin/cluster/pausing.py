@@ -26,7 +26,7 @@ RESUME_S: Final = 2.0  # The timeout of the last request. A node that misses it 
 class Pause:
     """The pause of all nodes that may run reminders.
 
-    A node that comes later is paused when another node reports it. That is in time if it has begun no reminder.
+    A node that comes later is paused when another node reports it. The pause holds if that node has begun no reminder.
     """
 
     def __init__(self, admin: StateAdmin, cluster: Cluster, *, is_restore: bool) -> None:
