@@ -7,7 +7,7 @@ no bound in the user's database, or in the SDK of OpenTelemetry.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from typing import Any, Final, Literal, get_args
 
 from barrel_p2p.distribution.context import ServiceContext
@@ -28,6 +28,7 @@ from barrel_p2p.registry.state import Service, is_internal
 from barrel_p2p.servers.streamed import STREAM
 from barrel_p2p.support.clock import precise_clock
 from barrel_p2p.support.shown import name_text
+from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Pid
 
 MAX_LABEL: Final = 80  # characters
@@ -50,6 +51,7 @@ class Meters:
         self._telemetry = context.telemetry
         self._lookup = lookup
         self._used: Counter[Budget] = Counter()
+        self._labels: dict[Hashable, str] = {}  # by the keys of the names, which are cheaper to make than labels
         self.names: Final[dict[str, Any]] = {}
         self.offered: Final[dict[str, Meter]] = {}
         self._pools: dict[str, None] = {}  # The labels of the names that this node uses as pools.
@@ -60,12 +62,14 @@ class Meters:
 
     def track(self, name: Any, budget: Budget) -> str:
         """Begin the series of a name if there is room, and return its label."""
-        label = str(name_text(name, MAX_LABEL))
-        if label not in self.names:
+        key = term_key(name)
+        label = self._labels.get(key)
+        if label is None:
             if self._used[budget] >= MAX_NAMES:
                 return OTHER
             self._used[budget] += 1
-            self.names[label] = name
+            label = self._labels[key] = str(name_text(name, MAX_LABEL))
+            self.names.setdefault(label, name)
             for reason in get_args(Reason):  # Prometheus sees no increase in a series that begins with 1.
                 self._telemetry.count(SERVICE_FAILURES, label, reason, by=0)
         if budget == "pool" and label not in self._pools:
