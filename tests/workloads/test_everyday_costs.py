@@ -2,13 +2,17 @@
 
 import asyncio
 import random
+import sys
 
 import pytest
 
 from barrel_p2p import CallError, ChildSpec, DynamicSupervisor, GenServer, Supervisor, exit, receive, spawn
+from barrel_p2p.metrics.meter import MAX_NAMES
+from barrel_p2p.registry.service import RegistryService
 from barrel_p2p.testing import LocalCluster
 from barrel_p2p.testing.world import World
 from harness.costs import work_of, work_of_async
+from harness.internals import service_of
 from harness.samples import seeds
 
 MANY = 300
@@ -93,7 +97,22 @@ def test_the_members_of_a_group_are_copied_without_a_call_for_each():
         groups.leave("all", pids[0])
         assert (await work_of_async(anext(watch))).calls < MANY / 2
         assert work_of(lambda: groups.members("all")).calls < MANY / 10
-        assert groups.members("all") == pids
+        assert work_of(lambda: groups.local_members("all")).peak_bytes < 1.5 * sys.getsizeof(pids)
+        assert groups.members("all") == groups.local_members("all") == pids
+
+    World().play(play)
+
+
+def test_a_name_beyond_the_series_of_metrics_gets_no_label():
+    async def play(world):
+        host = await world.start("alone")
+        await host.run(main, service_of(host.node, RegistryService).meters)
+
+    async def main(meters):
+        labels = [meters.track(("room", number), "registry") for number in range(MAX_NAMES + 1)]
+        assert labels[-2:] == [f"('room', {MAX_NAMES - 1})", "other"]
+        assert meters.track(("room", 0), "registry") == labels[0]
+        assert work_of(lambda: meters.track(("room", "x", 1, 2, 3), "registry")).calls < 12
 
     World().play(play)
 

@@ -101,7 +101,7 @@ class Groups:
 
     def local_members(self, group: Any, *, scope: str = DEFAULT) -> list[Pid]:
         """Return the members on this node (``pg:get_local_members``)."""
-        return [pid for pid in self.members(group, scope=scope) if pid.node == self._runtime.name]
+        return self._service.members.local(group_key(self._started(scope), group))
 
     def which(self, *, scope: str = DEFAULT) -> list[Any]:
         """Return the groups that have members (``pg:which_groups``)."""

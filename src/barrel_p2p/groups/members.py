@@ -35,7 +35,13 @@ class Change(NamedTuple):
 class _Group(Struct):
     name: Any
     times: dict[Pid, tuple[int, int]] = field(default_factory=dict)  # what each source says
+    local: dict[Pid, tuple[int, int]] = field(default_factory=dict)  # the part of ``times`` that is on this node
     repeated: int = 0  # the processes that are in the group more than once
+
+    def listed(self, members: dict[Pid, tuple[int, int]]) -> list[Pid]:
+        if not self.repeated:
+            return list(members)
+        return [pid for pid, times in members.copy().items() for _ in range(max(times))]
 
 
 def group_key(scope: Atom, group: Any) -> GroupKey:
@@ -45,17 +51,19 @@ def group_key(scope: Atom, group: Any) -> GroupKey:
 class Members:
     """Groups without members don't exist."""
 
-    def __init__(self) -> None:
+    def __init__(self, node: Atom) -> None:
+        self._node = node
         self._groups: dict[GroupKey, _Group] = {}
 
     def of(self, key: GroupKey) -> list[Pid]:
         """The members of a group, in the order in which they joined. A process that joined twice is there twice."""
         group = self._groups.get(key)
-        if group is None:
-            return []
-        if not group.repeated:
-            return list(group.times)
-        return [pid for pid, times in group.times.copy().items() for _ in range(max(times))]
+        return [] if group is None else group.listed(group.times)
+
+    def local(self, key: GroupKey) -> list[Pid]:
+        """Like ``of``, for the members on this node."""
+        group = self._groups.get(key)
+        return [] if group is None else group.listed(group.local)
 
     def groups(self, scope: Atom) -> list[Any]:
         """The groups of a scope."""
@@ -84,9 +92,13 @@ class Members:
         group.repeated += (max(new) > 1) - (max(old) > 1)
         if any(new):
             group.times[pid] = new
+            if pid.node == self._node:
+                group.local[pid] = new
             self._groups[key] = group
         elif any(old):
             del group.times[pid]
+            if pid.node == self._node:
+                del group.local[pid]
             if not group.times:
                 del self._groups[key]
         return max(new) - max(old)

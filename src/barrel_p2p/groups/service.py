@@ -59,7 +59,7 @@ class GroupsService(NodeService):
             clock=replication.clock,
             share=share,
         )
-        self.members = Members()
+        self.members = Members(context.name)
         self.monitors = Monitors(context.runtime)
         self._watches: Watches[_GroupFeed] = Watches(context.runtime)
         self._ours: dict[Pid, _Ours] = {}
