@@ -6,6 +6,7 @@ import pytest
 
 from barrel_p2p.storage.embedded import versions
 from barrel_p2p.storage.embedded.orders import Merge
+from barrel_p2p.storage.embedded.register import NEW_IN_A_ROW
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.storage.embedded.wire import Row
 from harness.internals import service_of
@@ -140,3 +141,19 @@ async def test_a_take_that_is_given_up_as_a_cut_heals_ends_no_claim(world, one_w
     await asyncio.sleep(20)
     await owner.run(store(owner).registers.write, claim, b"milk")
     assert (await take(cut, ANN))[1] == b"milk"
+
+
+async def take_new_keys(host):
+    for number in range(NEW_IN_A_ROW):
+        assert (await take(host, b"\x07%d" % number))[1] is None
+
+
+@pytest.mark.parametrize("is_on_own_disk", [False, True])
+@story
+async def test_a_take_that_expects_a_new_key_finds_the_state_of_an_old_one(world, is_on_own_disk):
+    hosts = taker, *others = await three_hosts(world)
+    await take_new_keys(taker)
+    for host in hosts if is_on_own_disk else others:
+        await put(host, written(host, b"tea", epoch=1, promise=1))
+    claim, state = await take(taker, ANN)
+    assert (claim.epoch, state) == (2, b"tea")

@@ -12,6 +12,9 @@ A host that is cut off takes itself for the owner of all keys, and its takes wai
 gives most of them up, but their promises would just have left, and would end the claims of the real owners. So without
 a living majority, ``take`` first waits for a read, like Raft's pre-vote. The host learns of the owners meanwhile.
 
+A take begins with the host's own copy, which usually knows the epoch. While all keys are new, it skips that read, and
+asks as a host without a copy would. The majority still decides whether the key has a state.
+
 A replica without a row refuses the epochs below the floor (see ``collection``), also if nobody has taken the key. The
 claim then gets a new epoch, provided that the key is still as the claim has left it (``tests/model/renewal.pml``). It
 asks for the epoch just above the floor, which a majority grants only if no take has got there first. It reads again and
@@ -47,6 +50,7 @@ from barrel_p2p.support.backoff import Backoff
 
 LAST_VERSION: Final = b"\xff" * versions.SIZE
 CONTENTION: Final = Backoff(0.01, TICK_S)  # The longest pause between two attempts to take a key.
+NEW_IN_A_ROW: Final = 8  # After so many new keys, a take expects another one. If it is wrong, it needs a further round.
 
 _version_of: Final = attrgetter("version")
 
@@ -112,6 +116,7 @@ class Registers(PagedStore):
         self._machine = driver.machine
         self._context = driver.context
         self._unavailable_reason = unavailable_reason
+        self._new_in_a_row = 0  # The number of the latest takes that were the first claims on their keys.
 
     async def take(self, kind: str, key: bytes) -> tuple[Claim, bytes | None]:
         epoch = 0
@@ -121,11 +126,12 @@ class Registers(PagedStore):
             if not are_majorities(self._machine.peers.living(roster), self._driver.rounds.groups(key[0])):
                 await self._until_answered(Get(key, LAST_VERSION), key[0])
                 roster = await self._roster(key[0])
-            known = await self._local(key)
+            known = Row(key, self._machine.record.floor) if self._expects_new(key) else await self._local(key)
             epoch = max(epoch, known.promise) + 1
             round = await self._ask(Promise(key, epoch, known.version), key[0])
             if round.result == "granted":
                 newest = self._newest(round, known)
+                self._new_in_a_row = self._new_in_a_row + 1 if self._is_first_claim(newest, epoch) else 0
                 history = _History(
                     epoch=epoch,
                     version=newest.version,
@@ -139,6 +145,7 @@ class Registers(PagedStore):
                     return claim, newest.data or None
                 if await self._write(claim, newest.data or b"", renews=False):
                     return claim, newest.data or None
+            self._new_in_a_row = 0
             for reply in round.refusals.values():
                 for row in reply.rows:
                     epoch = max(epoch, row.promise)
@@ -146,9 +153,17 @@ class Registers(PagedStore):
             if attempts > 1:  # another host takes the key too
                 await self._context.sleep(self._context.rng.random() * CONTENTION.nth(attempts))
 
+    def _expects_new(self, key: bytes) -> bool:
+        """An old key would skip the epochs below the floor, and win against the saves of a host that serves alone."""
+        driver = self._driver
+        return self._new_in_a_row >= NEW_IN_A_ROW and not driver.serves_alone and key not in driver.file.damaged
+
+    def _is_first_claim(self, newest: Row, epoch: int) -> bool:
+        return newest.version == NO_VERSION and epoch - 1 == self._machine.record.floor
+
     def _needs_write_back(self, round: Round, newest: Row, epoch: int) -> bool:
         if newest.version == NO_VERSION:
-            if epoch - 1 == self._machine.record.floor:  # This is the first claim on the key.
+            if self._is_first_claim(newest, epoch):
                 return False
         elif versions.epoch_of(newest.version) != epoch - 1 or not _is_on_majority(round, newest):
             return True
