@@ -23,6 +23,7 @@ MAX_TEXT: Final = 200  # The most characters of a key or an error in a report.
 MAX_KEY: Final = 4096  # The largest key in bytes, as in a map.
 _TOO_LARGE: Final = f"the key of an entity takes at most {MAX_KEY} bytes"
 LAYOUT_ROW: Final = b"\0layout"  # No key has this row. It has a state if the kind has records.
+_CODEC: Final = Codec(exact_empty_str=True)
 
 
 class Key:
@@ -38,13 +39,14 @@ class Key:
     def __init__(self, term: Any) -> None:
         """Raises ValueError for a term that has no hash that all nodes share, or is too large."""
         self.term = term
-        is_short_text = term.__class__ is str and len(term) * 4 < MAX_KEY
-        is_small = is_short_text or fits(term, MAX_KEY)
+        kind = term.__class__
+        is_simple = len(term) * 4 < MAX_KEY if kind is str else kind is int and term.bit_length() <= 64
+        is_small = is_simple or fits(term, MAX_KEY)
         if not is_small and is_huge(term, MAX_KEY):  # Hashing it would block the node.
             raise ValueError(_TOO_LARGE)
         self.id: Hashable = term_key(term)
         self._part: int | None = None
-        if not is_short_text:
+        if not is_simple:
             self._part = rendezvous.partition(term, PARTS)
             if not is_small:
                 raise ValueError(_TOO_LARGE)
@@ -53,7 +55,7 @@ class Key:
 
     @property
     def part(self) -> int:
-        """The partition. All its keys have the same owner. A text is hashed late, as most messages need only ``id``."""
+        """The partition. All its keys have the same owner. It may be hashed late, as most messages need only ``id``."""
         if self._part is None:
             self._part = rendezvous.partition(self.term, PARTS)
         return self._part
@@ -134,7 +136,7 @@ def log_fields(kind: str, key: Key, method: str | None = None) -> dict[str, str]
 
 def term_of(row: bytes) -> Any:
     """The key of a row. Equal keys have one row, so a binary that is text comes back as ``str``."""
-    return _with_texts(Codec(exact_empty_str=True).decode(b"\x83" + row[1:]))
+    return _with_texts(_CODEC.decode(b"\x83" + row[1:]))
 
 
 def _with_texts(term: Any) -> Any:
