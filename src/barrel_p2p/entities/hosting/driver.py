@@ -53,7 +53,8 @@ from barrel_p2p.support.pace import Pace
 from barrel_p2p.support.shown import Shown
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.support.waiting import wait_until
-from barrel_p2p.term.types import Atom
+from barrel_p2p.term.keys import term_key
+from barrel_p2p.term.types import Atom, Pid
 
 log = logging.getLogger("barrel_p2p.entities")
 
@@ -119,9 +120,7 @@ class HostDriver(Driver):
         self.waking = Waking(context, self.edit, self.has_process, self.health.reminder_crashed)
         slots = Slots(options.max_running_reminders)
         done = self.health.reminder_done
-        self.alarms = Alarms(
-            states, machine.views, self.edit, self.holds, self.waking, slots, done, self._own_record, self._is_busy
-        )
+        self.alarms = Alarms(states, machine.views, self.edit, self.holds, self.waking, slots, done, self)
         self.reminders = OwnReminders(
             states, self.migration, self.health, self.holds, slots, self.alarms, self._has_queued
         )
@@ -401,14 +400,6 @@ class HostDriver(Driver):
             return None
         return entity.timers
 
-    def _own_record(self, row: bytes) -> Record | None:
-        entity = self._entities.get(Key(term_of(row)).id)
-        return None if entity is None or entity.key.row() != row else self.reminders.own_record(entity)
-
-    def _is_busy(self, row: bytes) -> bool:
-        entity = self._entities.get(Key(term_of(row)).id)
-        return entity is not None and entity.phase is BUSY
-
     def _has_queued(self, key: Key) -> None:
         """A long backlog waits in the store. Its processes would fill the host, and each would have to move."""
         if self.alarms.count_queued() >= MANY_QUEUED:
@@ -416,6 +407,22 @@ class HostDriver(Driver):
 
     def _want(self, key: Key) -> None:
         self.tell(events.Find(key, self.context.name))
+
+    # --- what alarms ask ----------------------------------------------------------------------------------------------
+
+    def own_record(self, row: bytes) -> Record | None:
+        entity = self._entities.get(term_key(term_of(row)))
+        return None if entity is None or entity.key.row() != row else self.reminders.own_record(entity)
+
+    def is_busy(self, row: bytes) -> bool:
+        entity = self._entities.get(term_key(term_of(row)))
+        return entity is not None and entity.phase is BUSY
+
+    def staying_pid(self, key: Key) -> Pid | None:
+        entity = self._entities.get(key.id)
+        if entity is None or not entity.takes_messages or entity.is_leaving or entity.is_over:
+            return None
+        return entity.process.pid
 
     # --- what processes ask -------------------------------------------------------------------------------------------
 

@@ -4,7 +4,9 @@ The store has all reminders. A host holds only the times of its own partitions t
 learns of them from its own writes, and searches the store regularly and after each change of its partitions. The
 searches that follow such a change come quickly, because the former owner may still be writing.
 
-A time here is only a hint. The record is read before its entity is woken, and the entity has the last word.
+A time here is only a hint. The record is read before its entity is woken, unless a process of this host knows that it
+is due. The entity has the last word.
+
 A row passes through these tables::
 
     _times --> _due --> its record is read --> _woken --> its reminder runs
@@ -23,7 +25,7 @@ import logging
 from collections.abc import Callable, Container, Mapping
 from contextvars import Context
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 from msgspec import Struct
 
@@ -41,7 +43,7 @@ from barrel_p2p.entities.reminders.slots import Slots
 from barrel_p2p.entities.reminders.timetable import Backlog, Timetable
 from barrel_p2p.entities.reminders.waking import Waking
 from barrel_p2p.entities.request import REMIND
-from barrel_p2p.errors import CallError, StaleEpoch, StateUnavailable
+from barrel_p2p.errors import CallError, NoProc, StaleEpoch, StateUnavailable
 from barrel_p2p.process.call import GEN_CALL, gen_call
 from barrel_p2p.process.names import entity
 from barrel_p2p.storage import due
@@ -50,6 +52,7 @@ from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.repeat_log import RepeatLog
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
+from barrel_p2p.term.types import Pid
 
 log = logging.getLogger("barrel_p2p.reminders")
 
@@ -74,13 +77,24 @@ class _Failure(Struct, frozen=True, gc=False):
     until_ms: int
 
 
+class Processes(Protocol):
+    """The processes of the kind on this host."""
+
+    def own_record(self, row: bytes, /) -> Record | None:
+        """The record of a row, if its process knows that a reminder is due."""
+
+    def is_busy(self, row: bytes, /) -> bool:
+        """Whether the process of a row handles a message."""
+
+    def staying_pid(self, key: Key, /) -> Pid | None:
+        """The process of a key, if it has started and isn't about to end."""
+
+
 class Alarms:
     """The due records of one kind on one host.
 
     Args:
         removed: Called with the key and the name of a failing reminder that its record no longer has.
-        known: Returns the record of a row, if a process of this host has just written it.
-        is_busy: Whether a process of this host has a row, and handles a message.
     """
 
     def __init__(
@@ -92,8 +106,7 @@ class Alarms:
         waking: Waking,
         slots: Slots,
         removed: Callable[[Key, str], None],
-        known: Callable[[bytes], Record | None],
-        is_busy: Callable[[bytes], bool],
+        processes: Processes,
     ) -> None:
         self._context = states.context
         self._states = states
@@ -103,8 +116,7 @@ class Alarms:
         self._waking = waking
         self._slots = slots
         self._removed = removed
-        self._known = known
-        self._is_busy = is_busy
+        self._processes = processes
         self._times = Timetable()  # These rows are due soon.
         self._due = Timetable()  # These are due, and have not been read.
         self._queue = Timetable()  # These have due reminders, and wait for a slot.
@@ -340,7 +352,7 @@ class Alarms:
 
     def _is_slow(self, row: bytes) -> None:
         """A key that is busy with a call leaves its slot to others. It keeps the next one, so that it can't starve."""
-        if row in self._with_slot and not self._slots.is_shared(row) and self._is_busy(row):
+        if row in self._with_slot and not self._slots.is_shared(row) and self._processes.is_busy(row):
             if row in self._passed_over:
                 del self._passed_over[row]
             else:
@@ -364,7 +376,7 @@ class Alarms:
             if pages.is_page(row):
                 await pages.delete_if_due(states.checked_store(), states.kind, row, self._context.calendar.wall_ms())
                 return
-            record = self._known(row)
+            record = self._processes.own_record(row)
             if record is None:
                 record = records.decode(await states.checked_store().read(states.kind, row))
             if record.holds:
@@ -485,12 +497,24 @@ class Alarms:
     async def _call(self, key: Key, name: str) -> bool:
         self._waking.names[key.id] = name
         try:
-            await gen_call(GEN_CALL, entity(self._states.kind, key.term), (REMIND, name), None, self._context.runtime)
+            await self._deliver(key, (REMIND, name))
         except CallError:  # The entity has reported it, or its node has died.
             return False
         finally:
             self._waking.names.pop(key.id, None)
         return True
+
+    async def _deliver(self, key: Key, request: object) -> None:
+        """A process of this host needs no search. If it ends before it has seen the call, its successor gets that."""
+        runtime = self._context.runtime
+        if (pid := self._processes.staying_pid(key)) is not None:
+            try:
+                await gen_call(GEN_CALL, pid, request, None, runtime)
+                return
+            except NoProc as error:
+                if error.may_have_run:
+                    raise
+        await gen_call(GEN_CALL, entity(self._states.kind, key.term), request, None, runtime)
 
 
 def _due_ms(name: str, reminder: Reminder, failures: Mapping[str, _Failure]) -> int:

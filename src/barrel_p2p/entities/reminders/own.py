@@ -176,13 +176,12 @@ class OwnReminders:
         self._health.reminder_ended(entity.key, name)
 
     def own_record(self, entity: EntityProcess) -> Record | None:
-        """The stored record, if the process has set a reminder that may be due at once. Waking it needs no read."""
+        """The stored record, if it has a due reminder. Waking needs no read then, as the process confirms its claim."""
         record = entity.lease.latest
         if record.holds or not (entity.lease.is_stored and entity.lease.is_valid()):
             return None
-        if self._slots.is_limited:
-            return record if record.reminders else None
-        return record if any(each.runner == self._attempts.runner for each in record.reminders.values()) else None
+        wall_ms = self._context.calendar.wall_ms()
+        return record if any(each.due_ms <= wall_ms for each in record.reminders.values()) else None
 
     # --- running ------------------------------------------------------------------------------------------------------
 
