@@ -14,7 +14,7 @@ from barrel_p2p.errors import EncodeError
 from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.burst import Burst, OnDrop
 from barrel_p2p.process.isolation import CopyingWaiter
-from barrel_p2p.process.process import REDUCTIONS, RUNNING, Process, alias_in
+from barrel_p2p.process.process import DEAD, REDUCTIONS, RUNNING, Process, alias_in
 from barrel_p2p.process.subject import fields_of
 from barrel_p2p.support.shown import printable
 from barrel_p2p.term.size import weigh
@@ -271,6 +271,8 @@ class BoundedProcess(Process):
                 hooks, self.on_room = self.on_room, []
                 for hook in hooks:
                     hook()
+        if self.status == DEAD:  # breaks cycles, so that the collector has no work
+            self.gate.owner = self._overflow_gate.owner = None
 
 
 def is_awaited_call(runtime: Runtime, message: Any) -> bool:

@@ -76,6 +76,7 @@ class Timer:
             self._handle = None
         if self._entity_timers is not None:
             self._entity_timers.pop(self, None)
+            self._entity_timers = None  # They may still refer to this timer, which would be a cycle.
         if self._receiver is not None and self._receiver.timers:
             self._receiver.timers.pop(self, None)
         self._receiver = None

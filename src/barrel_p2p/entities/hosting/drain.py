@@ -239,3 +239,4 @@ class Drain:
 
     def close(self) -> None:
         self._timers.close()
+        del self._entity  # It refers to this drain, and the cycle would keep it in memory.

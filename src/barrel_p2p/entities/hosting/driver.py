@@ -251,7 +251,7 @@ class HostDriver(Driver):
         process.isolation = self._isolation
         self._entities[key.id] = entity
         self._idle_checks.entity_started()
-        entity.watch = self._runtime.monitor(self._runtime.pid, entity, process.pid, self._runtime.reference())
+        self._runtime.monitor(self._runtime.pid, entity, process.pid, self._runtime.reference())
 
     def started(self, entity: EntityLoop, failure: StartFailure | None) -> None:
         """``init`` has returned or failed."""

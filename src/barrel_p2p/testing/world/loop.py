@@ -124,6 +124,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
                     self._ready.append(handle)
                 elif not handle._cancelled:
                     handle._run()
+            del ready, handle  # The traceback of a cancelled task keeps this frame, as in asyncio's own loop.
         else:
             self._awake = False
         asyncio._set_running_loop(None)
