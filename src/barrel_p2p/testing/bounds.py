@@ -12,7 +12,7 @@ from typing import Any, Final
 from barrel_p2p.cluster.election.candidates import MAX_FENCES
 from barrel_p2p.cluster.election.service import CANDIDATES
 from barrel_p2p.cluster.election.voter import MAX_BALLOTS
-from barrel_p2p.cluster.reminders.copy import REMINDERS
+from barrel_p2p.cluster.reminders.copy import MAX_CACHED_KEYS, REMINDERS
 from barrel_p2p.cluster.reminders.runs import STALE
 from barrel_p2p.entities.hosts.views import QUESTIONS_PER_HOST
 from barrel_p2p.groups.service import GROUPS
@@ -112,9 +112,11 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         "table._alive": 2 * nodes + 1,
         "._fences": MAX_FENCES,
         "._ballots": MAX_BALLOTS,
+        "_voter._renewable": MAX_BALLOTS,
         "_voter._waiting": MAX_BALLOTS,
         "views._support._questions": QUESTIONS_PER_HOST * nodes,
         "._alarms": 2 * MAX_ENTRIES + STALE,
+        "copy._partitions": MAX_CACHED_KEYS,
         "._jobs": MAX_ENTRIES,
         "._index.of_node[]": MAX_ENTRIES,
         ".due[]": MAX_ENTRIES,

@@ -10,6 +10,8 @@ from collections import Counter
 import pytest
 
 from barrel_p2p import NotConnected, StoreError, receive, spawn
+from barrel_p2p.cluster.placement.rendezvous import partition
+from barrel_p2p.cluster.reminders import copy, work
 from barrel_p2p.cluster.reminders.absence import ALONE_S, REMEMBER_S, SILENT_S
 from barrel_p2p.cluster.reminders.kinds import is_parked
 from barrel_p2p.cluster.reminders.relay import MAX_PENDING
@@ -330,6 +332,28 @@ async def test_members_among_many_clients_still_repair_each_other(world):
     state = service_behind(first.node.reminders).copy._state
     state.write(Put("missed", (1 << 42, None, to_term(state.clock.last))), state.clock.last >> 32)  # no broadcast
     await world.until(lambda: keys_of(stored(second)) == ["missed"], within=70)
+
+
+# --- costs ------------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.slow
+@story
+async def test_reminders_of_one_turn_share_their_broadcasts_and_each_copy_hashes_a_key_once(world, monkeypatch):
+    done, hashed, messages = [], [], []
+    keys = [("invoice", f"number {number}") for number in range(50)]
+    hosts = await world.cluster(3, lambda node: node.reminders.handle("invoice", lambda key, _: done.append(key)))
+    await asyncio.sleep(10)
+    for module in (copy, work):
+        monkeypatch.setattr(module, "partition", lambda key: hashed.append(key) or partition(key))
+    world.links.tap = lambda sender, receiver, data: messages.append(data)
+
+    await remind(hosts[0], keys, 0)
+    await asyncio.sleep(0.9)  # Until the copies are compared.
+
+    assert sorted(done) == sorted(keys)
+    assert [hashed.count(key) for key in keys] == [len(hosts)] * len(keys)
+    assert sum(b"number " in message for message in messages) < len(keys) / 2
 
 
 # --- random stories ---------------------------------------------------------------------------------------------------

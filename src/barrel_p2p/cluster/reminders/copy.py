@@ -16,6 +16,7 @@ from collections.abc import Callable, Hashable, Sequence
 from contextlib import closing, suppress
 from typing import Any, Final
 
+from barrel_p2p.cluster.placement.rendezvous import partition
 from barrel_p2p.cluster.reminders.begun import BegunReminders
 from barrel_p2p.cluster.reminders.file import FILE, ReminderFile
 from barrel_p2p.cluster.reminders.kinds import check, token
@@ -35,6 +36,7 @@ from barrel_p2p.replication.service import Replication
 from barrel_p2p.replication.version_vector import Span
 from barrel_p2p.replication.wire import Rules, delta_slices
 from barrel_p2p.support.backoff import Backoff
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.slices import in_slices
 from barrel_p2p.support.tasks import start_task
@@ -56,6 +58,7 @@ NAME: Final = Everywhere("reminders")
 HAND_OVER_S: Final = 3.0  # for the writes of processes that end with their node
 SEND_OFF_S: Final = 0.1  # for a neighbour's answer. Without one, the transport has still had time to send.
 INDEXED_AT_ONCE: Final = 1000  # reminders in one turn of the event loop
+MAX_CACHED_KEYS: Final = 1024  # with their partitions; more than a node has between a write and its prompt run
 NO_ROOM: Final = "the reminder isn't set: the cluster has too many reminders already"
 RECENT_MS: Final = 1_200_000  # within which a vector has heard of each living node: four of its periods
 
@@ -89,7 +92,7 @@ class Copy(NodeService):
             context.name,
             context.wall_ms(),
             clock=clock,
-            rules=Rules(check=check, max_value_bytes=MAX_PAYLOAD),
+            rules=Rules(check=lambda entry: check(entry, self.partition_of), max_value_bytes=MAX_PAYLOAD),
             max_entries=MAX_REMINDERS,
             max_bytes=MAX_BYTES,
             check_size=context.check_size,
@@ -98,6 +101,7 @@ class Copy(NodeService):
         self._timers = Timers(context)
         self.begun = BegunReminders(self._timers)
         self.file = ReminderFile(context, self._state, self._commit_written)
+        self._partitions: dict[Hashable, int] = {}  # of the latest keys, by ``term_key``
         self._is_flush_due = False
         self._unsent: dict[Hashable, None] = {}  # until the next turn of the event loop
         self._unconfirmed = False  # this node has written since the copies were last found equal
@@ -167,6 +171,18 @@ class Copy(NodeService):
     def entries(self) -> list[Entry]:
         """The live entries."""
         return list(self._state.map.view.values())
+
+    def partition_of(self, entry: Entry) -> int:
+        """The hash of a key is costly, and a node needs it at each step of a reminder.
+
+        Raises:
+            ValueError: The key has no portable hash, and so no owner.
+        """
+        part = self._partitions.get(entry.index)
+        if part is None:
+            part = partition(entry.key)
+            put_newest(self._partitions, entry.index, part, MAX_CACHED_KEYS)
+        return part
 
     # --- writes -------------------------------------------------------------------------------------------------------
 

@@ -17,6 +17,7 @@ key                            real time                                    payl
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 from barrel_p2p.cluster.placement.rendezvous import partition
@@ -44,9 +45,9 @@ def is_value(value: Any) -> bool:
     return type(value) is tuple and len(value) == 3 and type(value[0]) is int and hlc.from_term(value[2]) is not None
 
 
-def check(entry: Entry) -> str | None:
+def check(entry: Entry, partition_of: Callable[[Entry], int] = lambda entry: partition(entry.key)) -> str | None:
     """Say why a reminder of another node is refused, if it is."""
-    partition(entry.key)  # raises ValueError if the key has no owner, which refuses the entry as well
+    partition_of(entry)  # raises ValueError if the key has no owner, which refuses the entry as well
     return None if entry.node is None or is_value(entry.value) else "invalid_value"
 
 

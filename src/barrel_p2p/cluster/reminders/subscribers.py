@@ -14,7 +14,7 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final
 
-from barrel_p2p.cluster.placement.rendezvous import owners, partition
+from barrel_p2p.cluster.placement.rendezvous import owners
 from barrel_p2p.cluster.reminders.copy import Copy
 from barrel_p2p.cluster.reminders.kinds import OURS, is_parked, token
 from barrel_p2p.cluster.reminders.runs import BACKOFF, PER_TURN, Job
@@ -105,7 +105,7 @@ class Delivery(Work):
         entry = self._copy.find(index)
         if entry is None or is_parked(entry):
             return None
-        return Job(KIND, entry.index, partition(entry.key), entry.value[0], token(entry))
+        return Job(KIND, entry.index, self._copy.partition_of(entry), entry.value[0], token(entry))
 
     def begin(self, index: Hashable) -> float | None:
         entry, listeners = self._copy.find(index), self.listeners()
@@ -114,7 +114,7 @@ class Delivery(Work):
             return BACKOFF.longest
         if self._listens():
             return None if self._fire(entry) else BACKOFF.longest
-        for node in owners(listeners, partition(entry.key), 1):
+        for node in owners(listeners, self._copy.partition_of(entry), 1):
             self._context.send(node, LISTENERS, (FIRE, entry.key, token(entry)), dial=True)
         return ANSWER_S
 

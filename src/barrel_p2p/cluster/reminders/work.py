@@ -80,7 +80,7 @@ class Handler(Work):
         at_ms = due_ms(entry)
         if not is_parked(entry):  # its writer didn't know that the kind has a function
             at_ms = min(hlc.wall_ms(entry.stamp) + PARK_MS, at_ms - PARK_MS)
-        return Job(self.kind, entry.index, partition(entry.key), at_ms, (token(entry), is_parked(entry)))
+        return Job(self.kind, entry.index, self._copy.partition_of(entry), at_ms, (token(entry), is_parked(entry)))
 
     def begin(self, index: Hashable) -> Call | None:
         entry = self._copy.find(index)
