@@ -1,11 +1,13 @@
 """Whatever the network does, never more than one candidate leads by votes, and each new leader has a greater token.
 
 Messages are lost, doubled, delayed and reordered. Nodes restart with nothing but their disks. Their clocks run at
-different rates, and may be wrong by a day in each creation. One seed is one such story.
+different rates, and may be wrong by a day in each creation. Some creations don't understand a renewal of many
+names. Every second one also stands in another election, so that its leaders share renewals. One seed is one such story.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from itertools import count
 from random import Random
 from typing import Any
@@ -26,6 +28,7 @@ from barrel_p2p.cluster.election.votes import (
 )
 from barrel_p2p.replication.hlc import Clock
 from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
+from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid
 from harness.names import nth
 from harness.samples import seeds
@@ -39,6 +42,7 @@ QUORUM = 3
 LEASE_S = 10.0
 WALL_MS = 1_795_337_344_000
 STORY_S = 400.0
+SECOND = "second election"
 
 
 class Node:
@@ -52,8 +56,15 @@ class Node:
         self.skew_ms = world.rng.randrange(-500, 500) + world.rng.choice([-1, 0, 0, 1]) * 86_400_000
         self.floor = world.disks[name]
         self.timers: dict[Any, StartTimer] = {}
+        self.is_old = world.rng.random() < 0.25
         self.votes = Votes(
-            name, lease_s=LEASE_S, clock=Clock(), voters=lambda _: NAMES, rng=world.rng, now=self.clock()
+            name,
+            lease_s=LEASE_S,
+            clock=Clock(),
+            voters=lambda _: NAMES,
+            rng=world.rng,
+            now=self.clock(),
+            understands_renew=lambda voter: not self.is_old and voter in world.nodes and not world.nodes[voter].is_old,
         )
 
     def clock(self) -> float:
@@ -73,8 +84,8 @@ class Node:
                     world.at(at / self.rate + 0.001, self.fire, action)
                 case StopTimer(timer):
                     self.timers.pop(timer, None)
-                case Won(_, _, fence):
-                    world.won(self, fence)
+                case Won(election, _, fence):
+                    world.won(self, election, fence)
                 case Reserve(token):
                     world.later(world.rng.uniform(0.001, 0.2), self.flush, token)
                 case Lost():
@@ -101,7 +112,7 @@ class ElectionModel(Timeline):
         self.side = dict.fromkeys(NAMES, 0)
         self.loss = self.rng.choice([0.0, 0.05, 0.3])
         self.disks = dict.fromkeys(NAMES, 0)
-        self.tokens: list[int] = []
+        self.tokens: dict[Any, list[int]] = defaultdict(list)
         self.nodes: dict[Atom, Node] = {}
         for name in NAMES:
             self.start(name)
@@ -110,6 +121,8 @@ class ElectionModel(Timeline):
     def start(self, name: Atom) -> None:
         node = self.nodes[name] = Node(self, name, next(self.creations))
         node.tell(CandidacyStarted(self.election, node.pid, QUORUM))
+        if node.pid.creation % 2:
+            node.tell(CandidacyStarted(SECOND, node.pid, QUORUM))
 
     def send(self, sender: Atom, peer: Atom, message: Any) -> None:
         rng = self.rng
@@ -143,17 +156,16 @@ class ElectionModel(Timeline):
                 other.tell(LeaderLost(self.election))
             node.tell(CandidacyStarted(self.election, node.pid, QUORUM))
 
-    def won(self, winner: Node, fence: int) -> None:
-        leaders = [
-            name for name, node in self.nodes.items() if node.votes.fence(self.election, node.clock()) is not None
-        ]
+    def won(self, winner: Node, election: Any, fence: int) -> None:
+        leaders = [name for name, node in self.nodes.items() if node.votes.fence(election, node.clock()) is not None]
         assert leaders == [winner.name], f"after {self.now:.3f} s"
-        assert fence > max(self.tokens, default=0), f"after {self.now:.3f} s"
-        self.tokens.append(fence)
+        tokens = self.tokens[term_key(election)]
+        assert fence > max(tokens, default=0), f"after {self.now:.3f} s"
+        tokens.append(fence)
 
 
 @pytest.mark.parametrize("seed", seeds(17, for_release=50))
 def test_never_two_leaders_and_tokens_grow(seed: int) -> None:
     world = ElectionModel(seed)
     world.run(STORY_S)
-    assert len(world.tokens) >= 2, "somebody led, and then somebody else"
+    assert len(world.tokens[term_key(world.election)]) >= 2, "somebody led, and then somebody else"

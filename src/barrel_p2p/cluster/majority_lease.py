@@ -29,6 +29,9 @@ class MajorityLease:
     Args:
         needed: How many voters must have promised.
         lease_s: The longest promise that counts.
+
+    Attributes:
+        until: When the lease ends, or has ended. Minus infinity if too few voters have promised.
     """
 
     def __init__(self, needed: int, lease_s: float) -> None:
@@ -36,14 +39,7 @@ class MajorityLease:
         self._lease = lease_s
         self._questions: dict[int, float] = {}  # when they were asked, the latest last
         self._promises: dict[Atom, float] = {}  # when they end, until ``withdraw`` or ``clear``
-
-    @property
-    def until(self) -> float:
-        """When the lease ends, or has ended. Minus infinity if too few voters have promised."""
-        if self._needed == 0:
-            return inf
-        ends = sorted(self._promises.values(), reverse=True)
-        return ends[self._needed - 1] if len(ends) >= self._needed else -inf
+        self.until = self._end()
 
     def ask(self, question: int, now: float, *, remember: int) -> None:
         """Note a question. Only answers to the latest ``remember`` questions count."""
@@ -57,13 +53,22 @@ class MajorityLease:
         asked = self._questions.get(question)
         if asked is not None:
             end = asked + CLOCK_DRIFT_FACTOR * min(seconds, self._lease)
-            self._promises[voter] = max(self._promises.get(voter, -inf), end)
+            if end > self._promises.get(voter, -inf):
+                self._promises[voter] = end
+                self.until = self._end()
 
     def withdraw(self, voter: Atom) -> None:
         """Stop counting the promise of a voter."""
         self._promises.pop(voter, None)
+        self.until = self._end()
 
     def clear(self) -> None:
         """Give up the lease. Answers that are still on their way won't count."""
         self._questions.clear()
         self._promises.clear()
+        self.until = self._end()
+
+    def _end(self) -> float:
+        if self._needed == 0:
+            return inf
+        return sorted(self._promises.values())[-self._needed] if len(self._promises) >= self._needed else -inf

@@ -335,3 +335,17 @@ async def test_candidates_wait_quietly_for_voters_that_have_just_started(world, 
     await world.until(lambda: all(each.done() for each in turns), within=10)
     assert all(each.result() for each in turns)
     assert any(b"barrel_p2p_votes" in message for message in messages)
+
+
+@pytest.mark.slow
+@story
+async def test_idle_holders_cost_one_renewal_for_each_voter_however_many_they_are(world):
+    host, *_ = await voters(world)
+    held = [host.run(lambda name=name: turn(host, 1000, name=name)) for name in range(50)]
+    await asyncio.sleep(5)
+    messages = []
+    world.links.tap = lambda sender, receiver, data: messages.append(data)
+    await asyncio.sleep(20)
+    renewals, other_voters = 10, 2
+    assert sum(b"barrel_p2p_votes" in message for message in messages) == renewals * other_voters * 2
+    assert all(host.node.election.is_leader(name) for name in range(50)) and not any(each.done() for each in held)

@@ -9,6 +9,7 @@ import pytest
 
 from barrel_p2p.cluster.election import voter as voter_module
 from barrel_p2p.cluster.election.tokens import MAX_AHEAD_MS
+from barrel_p2p.cluster.election.vote_wire import MAX_RENEWED
 from barrel_p2p.cluster.election.votes import (
     MAX_RAISES,
     CandidacyStarted,
@@ -22,6 +23,7 @@ from barrel_p2p.cluster.election.votes import (
     Won,
 )
 from barrel_p2p.replication.hlc import Clock, pack
+from barrel_p2p.support.machine import TimerFired
 from barrel_p2p.term.codec import decode, encode
 from barrel_p2p.term.types import Atom, Pid
 from harness.names import NAMES, every
@@ -56,6 +58,10 @@ def question(name: Any, asker: Atom, *, number: int = 1, lease_ms: int = 10_000,
 
 def vote_for(asked: Any, former: int = 0) -> Any:
     return (Atom("vote"), *asked[1:5], former)
+
+
+def renewal_of(*fences: Any, number: int = 2, creation: int = 1, lease_ms: int = 10_000) -> Any:
+    return (Atom("renew"), creation, number, lease_ms, list(fences))
 
 
 @every(NAMES)
@@ -263,3 +269,75 @@ def test_a_voter_that_has_refused_the_last_question_gets_no_notice() -> None:
     actions = leader.handle(Resigned("job"), now=0.5, wall_ms=NOW)
 
     assert [action.peer for action in actions if isinstance(action, SendTo)] == [B]
+
+
+def test_a_renewal_extends_the_votes_that_it_names_for_at_most_a_lease() -> None:
+    voter = node(C, [])
+    for name, fence in (("billing", 5), ("reports", 6)):
+        sent(voter, Heard(A, question(name, A, fence=fence)))
+    assert sent(voter, Heard(A, renewal_of(5, 7, lease_ms=60_000)), 4.0) == [(Atom("renewed"), 1, 2, 10_000, [5], [7])]
+    sent(voter, Heard(A, (Atom("free"), "billing", pid(A), 1)), 4.0)  # It is older than the renewal.
+    assert sent(voter, Heard(B, question("billing", B)), LEASE) == [(Atom("busy"), "billing", pid(B), 1, 4000)]
+    assert sent(voter, Heard(B, question("reports", B)), LEASE)[0][0] == "vote"
+
+
+@pytest.mark.parametrize(
+    ("meanwhile", "renewal"),
+    [
+        pytest.param([], Heard(B, renewal_of(5)), id="another node"),
+        pytest.param([], Heard(A, renewal_of(5, creation=2)), id="another creation"),
+        pytest.param([Heard(B, question("billing", B, fence=5))], Heard(A, renewal_of(5)), id="another holder"),
+        pytest.param([Heard(A, question("billing", A, fence=6))], Heard(A, renewal_of(5)), id="another token"),
+        pytest.param([Heard(A, (Atom("free"), "billing", pid(A), 3))], Heard(A, renewal_of(5)), id="returned"),
+        pytest.param([Heard(B, question("reports", B))], Heard(A, renewal_of(5)), id="forgotten"),
+    ],
+)
+def test_a_renewal_extends_no_other_vote(meanwhile: list[Heard], renewal: Heard, monkeypatch) -> None:
+    monkeypatch.setattr(voter_module, "MAX_BALLOTS", 1)
+    voter = node(C, [])
+    sent(voter, Heard(A, question("billing", A, fence=5)))
+    for event in meanwhile:
+        sent(voter, event, LEASE)
+    [(*_, renewed, unknown)] = sent(voter, renewal, LEASE)
+    assert (renewed, unknown) == ([], [5])
+
+
+def renewing_leader() -> tuple[Votes, Any]:
+    """A leader whose lease ends at 9.5 s, and its renewal of 2 s."""
+    leader = node(A, [A, B, C])
+    first, _ = sent(leader, CandidacyStarted("billing", pid(A), 2))
+    second, _ = sent(leader, Heard(B, vote_for(first)))
+    sent(leader, Heard(B, vote_for(second)))
+    renewal, _ = sent(leader, TimerFired(("renew", 0)), 2.0)
+    return leader, renewal
+
+
+def test_a_renewed_vote_counts_from_its_question_and_only_for_the_creation_that_asked() -> None:
+    leader, (_, creation, number, lease_ms, fences) = renewing_leader()
+    sent(leader, Heard(B, (Atom("renewed"), creation + 1, number, lease_ms, fences, [])), 5.0)
+    sent(leader, Heard(B, (Atom("renewed"), creation, number + 1, lease_ms, fences, [])), 5.0)
+    sent(leader, Heard(CLIENT, (Atom("renewed"), creation, number, lease_ms, fences, [])), 5.0)
+    [again] = sent(leader, Heard(C, (Atom("renewed"), creation, number, lease_ms, [], fences)), 5.0)
+    assert again == question("billing", A, number=number, fence=fences[0])
+    assert leader.fence("billing", 9.5) is None
+    sent(leader, Heard(B, (Atom("renewed"), creation, number, lease_ms, fences, [])), 5.0)
+    assert [leader.fence("billing", now) for now in (11.4, 11.5)] == [fences[0], None]
+
+
+def test_a_renewed_vote_that_arrives_after_the_lease_does_not_bring_its_leader_back() -> None:
+    leader, renewal = renewing_leader()
+    late = Heard(B, (Atom("renewed"), *renewal[1:], []))
+    assert Lost("billing") in leader.handle(late, now=10.0, wall_ms=NOW)
+    assert leader.fence("billing", 10.0) is None
+
+
+def test_bad_renewals_are_counted_and_harmless() -> None:
+    leader, good = renewing_leader()
+    answer = (Atom("renewed"), *good[1:])
+    bad = [good[:-1], (*good, []), answer, (*answer, None), (*good[:4], 5), renewal_of(5, number=-1), renewal_of([5])]
+    for message in (*bad, renewal_of(5.0), renewal_of(*range(MAX_RENEWED + 1))):
+        assert sent(leader, Heard(B, message), 2.0) == []
+    assert leader.refused == {"malformed": 9}
+    assert sent(leader, Heard(B, renewal_of(1 << 4000, lease_ms=1 << 4000)), 2.0)[0][3] == 10_000
+    sent(leader, Heard(B, (*answer[:3], 1 << 4000, good[4], [])), 2.0)
+    assert leader.fence("billing", 2.0 + LEASE) is None

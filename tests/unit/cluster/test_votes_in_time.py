@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from itertools import pairwise
 from random import Random
 from typing import Any
 
 import pytest
 
+from barrel_p2p.cluster.election import votes
 from barrel_p2p.cluster.election.votes import (
     ATTEMPT_S,
     MAX_ATTEMPTS,
@@ -51,6 +52,7 @@ class Network:
     def __init__(self) -> None:
         self.now = 100.0
         self.voters = defaultdict(lambda: NODES, VOTERS)
+        self.old: set[Atom] = set()  # These don't understand a renewal of many names.
         self.nodes = {node: self.new_votes(node, now=0.0) for node in NODES}
         self.cut: set[Atom] = set()
         self.timers: dict[tuple[Atom, Any], float] = {}
@@ -58,7 +60,16 @@ class Network:
         self.sent: list[tuple[float, Atom, Atom, str]] = []
 
     def new_votes(self, node: Atom, now: float) -> Votes:
-        return Votes(node, lease_s=LEASE, clock=Clock(), voters=self.voters.__getitem__, rng=Random(node), now=now)
+        return Votes(
+            node,
+            lease_s=LEASE,
+            clock=Clock(),
+            voters=self.voters.__getitem__,
+            rng=Random(node),
+            now=now,
+            partition=lambda name: name,
+            understands_renew=lambda voter: voter not in self.old,
+        )
 
     def tell(self, node: Atom, event: Any) -> None:
         events = deque([(node, event)])
@@ -100,7 +111,13 @@ class Network:
 
     def asked(self, node: Atom) -> list[float]:
         """When a node has asked for votes."""
-        return sorted({at for at, sender, _, kind in self.sent if (sender, kind) == (node, "ask")})
+        return sorted({at for at, sender, _, kind in self.sent if sender == node and kind in ("ask", "renew")})
+
+    def count_renewal(self) -> Counter[tuple[Atom, str]]:
+        """The messages of the next renewal, by receiver and kind."""
+        self.sent.clear()
+        self.run(LEASE / RENEWALS)
+        return Counter((peer, kind) for _, _, peer, kind in self.sent)
 
 
 @pytest.fixture
@@ -116,6 +133,57 @@ def test_a_leader_keeps_each_of_its_elections_and_its_token(network: Network) ->
     network.run(10 * LEASE)
     assert network.story() == [(A, Won, REPORT), (A, Won, CART)]
     assert [network.nodes[A].fence(name, network.now) for name in VOTERS] == [won.fence for *_, won in network.news]
+
+
+def test_the_leaders_of_a_node_share_one_timer_and_one_renewal_for_each_voter(network: Network) -> None:
+    for name in range(10):
+        network.stand(A, name)
+        network.run(0.1)
+    network.run(LEASE)
+    assert network.count_renewal() == {(A, "renewed"): 4} | {(voter, "renew"): 1 for voter in (B, C, D, E)}
+    assert len(network.timers) == 1
+    assert all(network.nodes[A].fence(name, network.now) for name in range(10))
+
+
+def test_a_renewal_names_a_bounded_number_of_leaders(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(votes, "MAX_RENEWED", 2)
+    for name in range(5):
+        network.stand(A, name)
+    assert network.count_renewal()[B, "renew"] == 3
+    for name in (0, 1, 2):
+        network.tell(A, Resigned(name))
+    assert network.count_renewal()[B, "renew"] == 2
+
+
+def test_a_voter_of_the_last_release_gets_a_question_for_each_name(network: Network) -> None:
+    network.old = {B, C, D}
+    network.stand(A, REPORT)
+    network.stand(A, CART)
+    network.run(2 * LEASE)
+    renewal = network.count_renewal()
+    assert (renewal[B, "ask"], renewal[B, "renew"], renewal[E, "ask"], renewal[E, "renew"]) == (2, 0, 0, 1)
+    assert network.story() == [(A, Won, REPORT), (A, Won, CART)]
+
+
+def test_a_leader_outlasts_the_restart_of_each_voter_in_turn(network: Network) -> None:
+    network.voters[REPORT] = [A, B, C]
+    network.stand(A, quorum=2)
+    for voter in (B, C):
+        network.nodes[voter] = network.new_votes(voter, network.now)
+        network.run(1.5 * LEASE)
+    assert network.count_renewal() == {(B, "renew"): 1, (C, "renew"): 1, (A, "renewed"): 2}
+    assert network.story() == [(A, Won, REPORT)]
+
+
+def test_a_vote_whose_return_is_lost_ends_although_its_node_renews_others(network: Network) -> None:
+    network.stand(A, REPORT)
+    network.stand(A, CART)
+    network.stand(B, REPORT)
+    network.cut = {A}
+    network.tell(A, Resigned(REPORT))
+    network.cut = set()
+    network.run(LEASE + PAUSE_S)
+    assert network.story()[2:] == [(A, Lost, REPORT), (B, Won, REPORT)]
 
 
 @pytest.mark.parametrize(("leases_ago", "gets_vote_back"), [(0.5, True), (1.5, False)])
@@ -371,6 +439,7 @@ def test_a_candidate_that_gave_up_raising_its_token_tries_again(network: Network
 def test_a_leader_hears_of_its_end_although_a_timer_has_fired_early(network: Network) -> None:
     network.stand(A)
     network.cut = {A}
+    network.run(0.7 * LEASE)  # Only an end that is near has a timer.
     node, last = max(network.timers, key=network.timers.__getitem__)
     end = network.timers.pop((node, last))
     network.tell(A, TimerFired(last))

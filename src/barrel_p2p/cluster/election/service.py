@@ -15,6 +15,7 @@ from barrel_p2p.cluster.election import candidates, votes
 from barrel_p2p.cluster.election.quorum_check import QuorumCheck
 from barrel_p2p.cluster.election.tokens import TokenFile
 from barrel_p2p.cluster.placement import rendezvous
+from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel, Urgency
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.distribution.peer_driver import PeerDriver
@@ -312,6 +313,8 @@ class VotesDriver(PeerDriver):
             voters=self._voters,
             rng=context.rng,
             now=-inf if context.is_first_voter(context.name) else context.now(),
+            partition=rendezvous.partition,
+            understands_renew=self._understands_renew,
             has_leader=election.state.entries.has,
             started_by=lambda voter: -inf if context.is_first_voter(voter) else membership.started_by(voter),
         )
@@ -323,11 +326,15 @@ class VotesDriver(PeerDriver):
     def recent_leader(self, name: Any) -> Atom | None:
         return self.machine.recent_leader(name, self._context.now())
 
-    def _voters(self, name: Any) -> list[Atom]:
+    def _voters(self, part: int) -> list[Atom]:
         if not self._election.status.is_attached:  # With a quorum of 1, the node would elect itself.
             return []
         nodes = self._membership.table.python_members()
-        return rendezvous.owners(nodes, rendezvous.partition(name), len(nodes))
+        return rendezvous.owners(nodes, part, len(nodes))
+
+    def _understands_renew(self, voter: Atom) -> bool:
+        channel = self._context.channel(voter)
+        return channel is not None and channel.understands(Feature.VOTE_RENEWALS)
 
     def received(self, channel: Channel, term: Any) -> None:
         self.tell(votes.Heard(channel.name, term))

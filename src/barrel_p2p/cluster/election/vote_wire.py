@@ -4,19 +4,24 @@
     {vote, Name, Pid, Number, LeaseMs, Former}
     {busy, Name, Pid, Number, LeftMs}
     {free, Name, Pid, Number}
+    {renew, Creation, Number, LeaseMs, Fences}
+    {renewed, Creation, Number, LeaseMs, Fences, Unknown}
 
-A node numbers its questions, and an answer repeats the number.
+A node numbers its questions, and an answer repeats the number. ``renew`` goes only to voters with
+``Feature.VOTE_RENEWALS``. It names each leader by its token, because one creation of a node never uses a token twice.
 """
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import astuple
 
 from barrel_p2p.cluster.election.candidates import is_name
 from barrel_p2p.term.types import Atom, Pid
+
+MAX_RENEWED: Final = 1000  # The leaders in one renewal. It then takes 13 kB, and a few milliseconds.
 
 
 class Ask(Struct, frozen=True):
@@ -56,13 +61,34 @@ class Free(Struct, frozen=True):
     number: int
 
 
-Message = Ask | Vote | Busy | Free
+class Renew(Struct, frozen=True):
+    """Extend the votes that you gave for these tokens. For each, this is short for an ``Ask`` of its leader."""
+
+    creation: int
+    number: int
+    lease_ms: int
+    fences: list[int]
+
+
+class Renewed(Struct, frozen=True):
+    """The leaders with these ``fences`` have my vote. For those with the ``unknown`` tokens, I need an ``Ask``."""
+
+    creation: int
+    number: int
+    lease_ms: int
+    fences: list[int]
+    unknown: list[int]
+
+
+Message = Ask | Vote | Busy | Free | Renew | Renewed
 
 _TYPES: Final[dict[Atom, type[Message]]] = {
     Atom("ask"): Ask,
     Atom("vote"): Vote,
     Atom("busy"): Busy,
     Atom("free"): Free,
+    Atom("renew"): Renew,
+    Atom("renewed"): Renewed,
 }
 _TAGS: Final = {kind: tag for tag, kind in _TYPES.items()}
 
@@ -74,12 +100,22 @@ def encode(message: Message) -> tuple[object, ...]:
 def decode(term: object) -> Message | None:
     """Return None for a malformed term."""
     match term:
-        case tuple((Atom() as tag, name, Pid() as candidate, *numbers)) if tag in _TYPES:
+        case tuple((Atom() as tag, *fields)) if tag in _TYPES:
             kind = _TYPES[tag]
-            is_complete = len(term) == 1 + len(kind.__struct_fields__)
-            if is_complete and all(map(_is_natural, numbers)) and is_name(name):
-                return kind(name, candidate, *numbers)
+            if len(fields) == len(kind.__struct_fields__) and _are_valid(kind, fields):
+                return kind(*fields)
     return None
+
+
+def _are_valid(kind: type[Message], fields: list[Any]) -> bool:
+    if kind in (Renew, Renewed):
+        return all(map(_is_natural, fields[:3])) and all(map(_are_tokens, fields[3:]))
+    name, candidate, *numbers = fields
+    return isinstance(candidate, Pid) and all(map(_is_natural, numbers)) and is_name(name)
+
+
+def _are_tokens(tokens: object) -> bool:
+    return isinstance(tokens, list) and len(tokens) <= MAX_RENEWED and set(map(type, tokens)) <= {int}
 
 
 def _is_natural(number: object) -> bool:
