@@ -1,6 +1,7 @@
 """Everyday operations do a fixed amount of work, however large their tables are."""
 
 import asyncio
+import gc
 import random
 import sys
 
@@ -99,6 +100,33 @@ def test_the_members_of_a_group_are_copied_without_a_call_for_each():
         assert work_of(lambda: groups.members("all")).calls < MANY / 10
         assert work_of(lambda: groups.local_members("all")).peak_bytes < 1.5 * sys.getsizeof(pids)
         assert groups.members("all") == groups.local_members("all") == pids
+
+    World().play(play)
+
+
+@pytest.mark.slow
+def test_a_registration_takes_few_calls_and_leaves_few_objects_to_the_garbage_collector():
+    async def play(world):
+        host = await world.start("alone")
+        await host.run(main, host.node.registry)
+
+    def register(registry, pids):
+        for pid in pids:
+            registry.register(f"user:{pid.id}", pid)
+
+    async def tracked_objects():
+        await asyncio.sleep(1)  # The deltas leave.
+        gc.collect(1)
+        return len(gc.get_objects())
+
+    async def main(registry):
+        first, counted, kept = ([spawn(wait) for _ in range(MAX_NAMES)] for _ in range(3))
+        register(registry, first)
+        assert work_of(lambda: register(registry, counted)).calls < 125 * MAX_NAMES
+        before = await tracked_objects()
+        register(registry, kept)
+        most = 10 if gc.is_tracked({}) else 6  # Python 3.14 tracks every dict.
+        assert await tracked_objects() - before < most * MAX_NAMES
 
     World().play(play)
 

@@ -12,7 +12,6 @@ from operator import attrgetter
 from typing import Final
 
 from barrel_p2p.replication.entry import Entry
-from barrel_p2p.support.tables import add_count, remove_inner
 from barrel_p2p.term.codec import untrack
 from barrel_p2p.term.keys import is_same_term
 from barrel_p2p.term.types import Atom
@@ -36,17 +35,21 @@ class OwnedIndex:
 
     def add(self, index: Hashable, node: Atom, entry: Entry) -> None:
         """Add or replace an entry. The caller then shows or hides it."""
-        entries = self.of_node.setdefault(node, {})
-        old = entries.get(index)
+        entries = self.of_node.get(node)
+        if entries is None:
+            entries = self.of_node[node] = {}
+            self.checksums[node] = 0
+        self.checksums[node] += entry.stamp - entries[index].stamp if index in entries else entry.stamp
         entries[index] = entry
-        add_count(self.checksums, node, entry.stamp if old is None else entry.stamp - old.stamp)
         untrack(entries)
+        untrack(entry.key)
         untrack(entry.value)
 
     def remove(self, index: Hashable, node: Atom) -> None:
         """Remove an entry. The caller hides it."""
-        add_count(self.checksums, node, -self.of_node[node][index].stamp)
-        remove_inner(self.of_node, node, index)
+        self.checksums[node] -= self.of_node[node].pop(index).stamp
+        if not self.of_node[node]:
+            del self.of_node[node], self.checksums[node]
 
     def show(self, index: Hashable, node: Atom, entry: Entry) -> bool:
         """Return whether users see another value than before."""

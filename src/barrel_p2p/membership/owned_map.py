@@ -138,7 +138,7 @@ class OwnedMap:
 
     Args:
         wall_ms: The time now, in Unix milliseconds.
-        is_name: Whether a term that a peer sent is a valid name.
+        is_name: Whether a term that a peer sent is a valid name. None: any term is.
         is_valid: Whether a value may be stored under a name by a node. It gets these three.
         pid_of: Returns the process of a valid entry, which tells the run that wrote it. None: entries have no process.
         alive: Whether another node has a lease. None: no node has. ``apply`` must hear of each change.
@@ -159,7 +159,7 @@ class OwnedMap:
         node: Atom,
         wall_ms: int,
         *,
-        is_name: Callable[[Any], bool] = lambda _: True,
+        is_name: Callable[[Any], bool] | None = None,
         is_valid: Callable[[Any, Any, Atom], bool],
         pid_of: Callable[[Entry], Pid] | None = None,
         alive: Alive | None = None,
@@ -242,18 +242,20 @@ class OwnedMap:
 
     def put(self, name: Any, value: Any, wall_ms: int) -> Applied:
         """Write an entry of this node. Raises ``MapFull`` if there is no room."""
-        entry, is_news = self.store(name, value, wall_ms)
+        entry = self.state.prepare_put((name, self._node), value, wall_ms)
+        return self.publish(term_key(name), entry)
+
+    def publish(self, index: Hashable, entry: Entry) -> Applied:
+        """Store and broadcast an entry of ``state.prepare_put``. ``index`` is the ``term_key`` of its name."""
+        changes = [EntryChanged(entry.key[0], self._node, "shown")] if self.store(index, entry) else []
         delta = delta_term([entry])
-        changes = [EntryChanged(entry.key[0], self._node, "shown")] if is_news else []
         return Applied(changes=changes, broadcast=[delta], merged=[delta])
 
-    def store(self, name: Any, value: Any, wall_ms: int) -> tuple[Entry, bool]:
-        """Put a value for a caller that broadcasts the entry. Return that entry, and whether its value is new."""
-        entry = self.state.prepare_put((name, self._node), value, wall_ms)
+    def store(self, index: Hashable, entry: Entry) -> bool:
+        """Like ``publish``, for a caller that broadcasts the entry itself. Return whether its value is new."""
         self.state.map.store(entry)
-        index = term_key(name)
         self._index.add(index, self._node, entry)
-        return entry, self._index.show(index, self._node, entry)
+        return self._index.show(index, self._node, entry)
 
     def remove(self, names: Sequence[Any], wall_ms: int) -> Applied:
         """Remove entries of this node. Each name comes once. Names without an entry are skipped."""
@@ -325,7 +327,7 @@ class OwnedMap:
         if key.__class__ is not tuple or len(key) != 2 or key[1].__class__ is not Atom:
             return "bad_key"
         name, node = key
-        if not self._is_name(name):
+        if self._is_name is not None and not self._is_name(name):
             return "bad_key"
         if node == self._node:
             return self._check_ours(entry, name)

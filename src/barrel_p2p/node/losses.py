@@ -14,7 +14,7 @@ from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.instruments import MEMBERS_LOST
 from barrel_p2p.process.reasons import is_orderly, is_word
 from barrel_p2p.registry.service import RegistryService, name_key
-from barrel_p2p.registry.state import NODEDOWN, ServiceChange, ServiceDown, ServiceRegistered, is_internal
+from barrel_p2p.registry.state import NODEDOWN, ServiceChange, ServiceDown, ServiceRegistered
 from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import name_text
@@ -44,7 +44,7 @@ class Losses:
         for reason in ("dead", "failed"):  # Prometheus sees no increase in a series that begins with 1.
             context.telemetry.count(MEMBERS_LOST, reason, by=0)
         membership.watch(self._member_changed)
-        registry.watch(self._services_changed)
+        registry.watch_program(self._services_changed)
 
     def recent(self) -> list[Loss]:
         losses = [*self._members.values(), *self._services.values()]
@@ -76,6 +76,6 @@ class Losses:
                 put_newest(self._services, name_key(change.name), loss, MAX_LOSSES)
 
     def _has_vanished(self, down: ServiceDown) -> bool:
-        if is_internal(down.name) or is_orderly(down.reason) or self._registry.state.entries.has(down.name):
+        if is_orderly(down.reason) or self._registry.state.entries.has(down.name):
             return False
         return not (is_word(down.reason, NODEDOWN) and self._table[down.node].state is State.ENDED)

@@ -12,7 +12,7 @@ from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.reasons import is_word
 from barrel_p2p.registry.service import RegistryService
-from barrel_p2p.registry.state import NODEDOWN, ServiceChange, ServiceDown, ServiceRegistered, is_internal
+from barrel_p2p.registry.state import NODEDOWN, ServiceChange, ServiceDown, ServiceRegistered
 from barrel_p2p.support.reason_text import reason_text
 from barrel_p2p.support.shown import name_text
 from barrel_p2p.term.types import Atom
@@ -38,27 +38,23 @@ class RecentEvents(NodeService):
         self.since = time.monotonic()
         self._events: deque[tuple[float, Atom, Atom, Any, str]] = deque(maxlen=MAX_EVENTS)
         membership.watch(self._life_changed)
-        registry.watch(self._services_changed)
+        registry.watch_program(self._services_changed)
 
     def __iter__(self) -> Iterator[Event]:
         """Names become texts only here, because nobody looks at most events."""
         for at, kind, node, name, reason in reversed(self._events):
             yield at, kind, node, name_text(name, MAX_TEXT), reason
 
-    def _add(self, kind: Atom, node: Atom, service: Any = "", reason: str = "") -> None:
-        self._events.append((time.time(), kind, node, service, reason))
-
     def _life_changed(self, change: PeerChanged) -> None:
         if change.before.is_member != change.after.is_member:
-            self._add(NODE_UP if change.after.is_member else NODE_DOWN, change.node)
+            self._events.append((time.time(), NODE_UP if change.after.is_member else NODE_DOWN, change.node, "", ""))
 
     def _services_changed(self, changes: Sequence[ServiceChange]) -> None:
+        now, add = time.time(), self._events.append
         for change in changes:
-            if is_internal(change.name):
-                continue
-            if isinstance(change, ServiceRegistered):
-                self._add(SERVICE_UP, change.node, change.name)
-            elif not isinstance(change, ServiceDown):
-                self._add(SERVICE_GONE, change.node, change.name)
+            if type(change) is ServiceRegistered:
+                add((now, SERVICE_UP, change.node, change.name, ""))
+            elif type(change) is not ServiceDown:
+                add((now, SERVICE_GONE, change.node, change.name, ""))
             elif not is_word(change.reason, NODEDOWN):  # The death of a node is an event already.
-                self._add(SERVICE_DOWN, change.node, change.name, reason_text(change.reason, MAX_TEXT))
+                add((now, SERVICE_DOWN, change.node, change.name, reason_text(change.reason, MAX_TEXT)))

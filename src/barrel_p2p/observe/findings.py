@@ -23,7 +23,7 @@ from barrel_p2p.node.node import Node
 from barrel_p2p.observe.details import detail_text, readable
 from barrel_p2p.pools.service import PoolsService
 from barrel_p2p.process.incidents import KEEP_S
-from barrel_p2p.registry.service import RegistryService, name_key
+from barrel_p2p.registry.service import RegistryService
 from barrel_p2p.servers.stuck import stack_of
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.support.cuts import MAX_COMPARED, cut_name
@@ -220,7 +220,7 @@ def services_of(node: Node) -> list[dict[Atom, Any]]:
     registry = node._service(RegistryService)
     instances = []
     for label, name in registry.meters.names.items():
-        service = registry.local.get(name_key(name))
+        service = registry.local(name)
         process = None if service is None else node._runtime.find(service.pid)
         if service is None or process is None or process.meter is None or process.meter.label != label:
             continue

@@ -88,8 +88,7 @@ class Offers(Reservations):
 
     def holder(self, name: Any) -> Pid | None:
         """The process of this node that has a name, whether it is offered yet or not."""
-        key = name_key(name)
-        entry = self._reserved.get(key) or self._registry.local.get(key)
+        entry = self._reserved.get(name_key(name)) or self._registry.local(name)
         return None if entry is None else entry.pid
 
     def last_holder(self, name: Any) -> Pid | None:

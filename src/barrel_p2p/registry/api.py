@@ -138,7 +138,7 @@ class Registry:
 
     def lookup_local(self, name: Any) -> Service | None:
         """The instance of this node. The server of a pool shows here before it is offered."""
-        service = self._service.local.get(name_key(name)) or self._service.reservations.service(name)
+        service = self._service.local(name) or self._service.reservations.service(name)
         return None if service is None else for_program(service)
 
     async def whereis(self, name: Any, retries: int = RETRIES) -> Service | None:
@@ -306,7 +306,7 @@ class _Names(Resolver):
         return True
 
     def local_holder(self, name: Any) -> Pid | None:
-        service = self._service.local.get(name_key(name)) or self._service.reservations.service(name)
+        service = self._service.local(name) or self._service.reservations.service(name)
         return None if service is None else service.pid
 
     def unregister_name(self, name: Any) -> None:

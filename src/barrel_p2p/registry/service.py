@@ -11,6 +11,8 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final
 
+from msgspec import Struct
+
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
@@ -38,6 +40,7 @@ from barrel_p2p.registry.search_driver import SearchDriver
 from barrel_p2p.registry.state import (
     SERVICE_ENTRY,
     ProcessDown,
+    Record,
     Register,
     RegistryState,
     Service,
@@ -48,6 +51,7 @@ from barrel_p2p.registry.state import (
     Unregister,
     is_internal,
     new_service,
+    service_of,
     service_slices,
 )
 from barrel_p2p.registry.subscribers import ServiceSubscribers
@@ -100,8 +104,9 @@ class RegistryService(PeerListener, NodeService):
             share=share,
         )
         self._providers: dict[Pid, _Provider] = {}  # the processes of our services
-        self.local: dict[Any, Service] = {}  # our services, by the key of the name
-        self._withdrawn: dict[Any, Service] = {}  # our services that only this node still finds, likewise
+        # The records are those of the entries. A ``Service`` for each would be work for the garbage collector.
+        self._local: dict[Hashable, Record] = {}  # our services, by the key of the name
+        self._withdrawn: dict[Hashable, Record] = {}  # our services that only this node still finds, likewise
         self.found: dict[Any, Services] = {}  # the results of look-ups, until they change
         self._internal: set[Atom] = set()  # the names of the library's own services
         self.subscribers = ServiceSubscribers()
@@ -110,6 +115,7 @@ class RegistryService(PeerListener, NodeService):
         self._omitted: dict[tuple[Hashable, Atom], Service] = {}  # what look-ups took for outdated, by name and node
         self._watchers: list[Watcher] = []
         self._internal_watchers: list[Watcher] = []
+        self._program_watchers: list[Watcher] = []
         self._replica = replication.open(
             REGISTRY, self.state, notify=self._changed, slices=service_slices, joins_deltas=True, tells_erlang=True
         )
@@ -147,20 +153,25 @@ class RegistryService(PeerListener, NodeService):
             self._context.check_size(len(encode(meta)) + 2 * len(encode(name)))  # the key has the name, too
             name, meta = copied(name), copied(meta)
         key = name_key(name)
-        if key in self.local:
+        if key in self._local:
             self._replace_if_exiting(key, name)
         self._replica.check_idle()
-        entry = self.state.store(Register(name, pid, meta), self._context.wall_ms())
+        entry = self.state.prepare(key, name, pid, meta, self._context.wall_ms())
+        self.state.entries.store(key, entry)
         self._replica.announce(entry, [ServiceRegistered(name, self._context.name)])
-        service = self.local[key] = new_service(name, pid, self._context.name, meta)
+        self._local[key] = entry.value
         self.meters.attach(name, pid)
-        provider = self._providers.get(service.pid)
+        provider = self._providers.get(pid)
         if provider is not None:
             provider.names[key] = name
         else:
-            provider = self._providers[service.pid] = _Provider({key: name})
-            died = partial(self._died, service.pid, provider)
-            provider.monitor = self._runtime.watch(service.pid, died)
+            provider = self._providers[pid] = _Provider(self, pid, {key: name})
+            provider.monitor = self._runtime.watch(pid, provider)
+
+    def local(self, name: Any) -> Service | None:
+        """The service of this node, even if it is withdrawn."""
+        record = self._local.get(name_key(name))
+        return None if record is None else service_of(record)
 
     def checked(self, name: Any, pid: Pid, meta: Mapping[Any, Any]) -> Service:
         """A copy of a service that is registered later. Raises now what its name or its metadata would raise then."""
@@ -177,19 +188,19 @@ class RegistryService(PeerListener, NodeService):
     def check_free(self, name: Any) -> None:
         """Raise NameTaken if a live process of this node offers a service of that name."""
         key = name_key(name)
-        if key in self.local:
+        if key in self._local:
             self._replace_if_exiting(key, name)
-        if key in self.local:
+        if key in self._local:
             raise NameTaken(f"this node has a service {name!r}")
 
     def _replace_if_exiting(self, key: Hashable, name: Any) -> None:
         """End our service of that name ahead of its monitor, if its process has begun to exit."""
-        process = self._runtime.find(self.local[key].pid)
+        process = self._runtime.find(service_of(self._local[key]).pid)
         if process is None or process.status == RUNNING:
             return
         provider = self._providers[process.pid]
         provider.replaced += (key,)
-        del provider.names[key], self.local[key]
+        del provider.names[key], self._local[key]
         self._replica.write(ProcessDown([name], process.exit_reason))
 
     def _was_replaced(self, key: Hashable) -> bool:
@@ -200,34 +211,33 @@ class RegistryService(PeerListener, NodeService):
 
     def update(self, name: Any, meta: Mapping[Any, Any]) -> None:
         """Change the metadata of a service of ours in one step, so that no node sees it gone. Others are skipped."""
-        service = self.local.get(key := name_key(name))
+        service = self.local(name)
         if service is None or is_same_term(service.meta, meta):
             return
         self._context.check_size(len(encode(meta)) + 2 * len(encode(name)))
-        updated = new_service(service.name, service.pid, service.node, meta)
+        key, updated = name_key(name), (SERVICE_ENTRY, service.name, service.pid, service.node, meta)
         if key in self._withdrawn:  # A write would offer the service to other nodes again.
             self._withdrawn[key] = updated
             self._changed([ServiceRegistered(service.name, service.node)])
         else:
             self._replica.write(Register(service.name, service.pid, meta, replaces=True))
-        self.local[key] = updated
+        self._local[key] = updated
 
     def offers(self, name: Any) -> bool:
         """Whether this node has a service of that name, and the current process hasn't lost it to a successor."""
         key = name_key(name)
-        return key in self.local and not self._was_replaced(key)
+        return key in self._local and not self._was_replaced(key)
 
     def unregister(self, name: Any) -> None:
         key = name_key(name)
         if self._was_replaced(key):
             return
-        service = self.local.pop(key, None)
-        if service is not None:
-            provider = self._providers[service.pid]
+        record = self._local.pop(key, None)
+        if record is not None:
+            provider = self._providers[service_of(record).pid]
             del provider.names[key]
             if not provider.names and not provider.replaced:
-                del self._providers[service.pid]
-                self._runtime.end_monitor(provider.monitor)
+                self._forget(provider)
             self._replica.write(Unregister([name]))
 
     async def withdraw(self) -> bool:
@@ -236,25 +246,31 @@ class RegistryService(PeerListener, NodeService):
         Our own processes still find them, because they may need them to answer the last calls.
         """
         self.has_withdrawn = True
-        self._withdrawn = self.local.copy()
-        async for services in in_slices(self._withdrawn.values(), ENDED_AT_ONCE):
-            self._replica.write(Unregister([service.name for service in services]))
+        self._withdrawn = self._local.copy()
+        async for records in in_slices(self._withdrawn.values(), ENDED_AT_ONCE):
+            self._replica.write(Unregister([service_of(record).name for record in records]))
         return bool(self._withdrawn)
 
     async def tell_withdrawal(self, peers: Sequence[Atom]) -> None:
         """Tell connected nodes directly that our services are gone. A broadcast may take detours."""
         await self._replica.send_in_steps(peers, self.state.entries.own_entries())
 
-    def _died(self, pid: Pid, provider: _Provider, reason: Any) -> None:
+    def _died(self, provider: _Provider, reason: Any) -> None:
         """End the services of a dead process, some in each turn of the event loop."""
         ended = dict(islice(provider.names.items(), ENDED_AT_ONCE))
         for key in ended:
-            del provider.names[key], self.local[key]
+            del provider.names[key], self._local[key]
         if provider.names:
-            self._context.call_soon(self._died, pid, provider, reason)
+            self._context.call_soon(self._died, provider, reason)
         else:
-            self._providers.pop(pid, None)
+            self._forget(provider)
         self._replica.write(ProcessDown(list(ended.values()), reason))
+
+    def _forget(self, provider: _Provider) -> None:
+        self._providers.pop(provider.pid, None)
+        monitor, provider.monitor = provider.monitor, None  # They are a cycle.
+        if monitor is not None:
+            self._runtime.end_monitor(monitor)
 
     # --- looking up ---------------------------------------------------------------------------------------------------
 
@@ -286,8 +302,8 @@ class RegistryService(PeerListener, NodeService):
                 self._note_omitted(service)
             else:
                 found.append(service)
-        mine = self._withdrawn.get(name_key(name)) if self._withdrawn else None
-        if mine is not None and self._runtime.runs(mine.pid):
+        record = self._withdrawn.get(name_key(name)) if self._withdrawn else None
+        if record is not None and self._runtime.runs((mine := service_of(record)).pid):
             found.insert(0, mine)
         if len(found) > 1:  # the services of a lost node stay, because other nodes may still reach it
             found.sort(key=lambda service: self.table[service.node].lost_at)
@@ -368,18 +384,21 @@ class RegistryService(PeerListener, NodeService):
         """Call ``watcher`` only for the library's own services, so that those of the program cost it nothing."""
         self._internal_watchers.append(watcher)
 
+    def watch_program(self, watcher: Watcher) -> None:
+        """Call ``watcher`` only for the services that aren't the library's own."""
+        self._program_watchers.append(watcher)
+
     def _changed(self, changes: Sequence[ServiceChange]) -> None:
+        if self.found or self._omitted or self._watches.by_key:
+            self._outdate(changes)
         internal = []
         for change in changes:
-            if self.found:
-                self.found.pop(name_key(change.name), None)
-            if self._omitted:
-                self._omitted.pop((name_key(change.name), change.node), None)
-            if self._watches.by_key:
-                self._watches.wake(name_key(change.name))
-            if is_internal(change.name):
+            if type(change.name) is not str and is_internal(change.name):  # Most names need no call.
                 self._note_internal(change.name)
                 internal.append(change)
+        of_program = [change for change in changes if not is_internal(change.name)] if internal else changes
+        for watcher in self._program_watchers:
+            watcher(of_program)
         for watcher in self._watchers:
             watcher(changes)
         if internal:
@@ -393,6 +412,15 @@ class RegistryService(PeerListener, NodeService):
             for change in changes:
                 if change.name in self.early_casts and (services := self.lookup(change.name)):
                     self.early_casts.release(change.name, [service.meta for service in services])
+
+    def _outdate(self, changes: Sequence[ServiceChange]) -> None:
+        for change in changes:
+            key = name_key(change.name)
+            self.found.pop(key, None)
+            if self._omitted:
+                self._omitted.pop((key, change.node), None)
+            if self._watches.by_key:
+                self._watches.wake(key)
 
     def _note_internal(self, name: Atom) -> None:
         if self.state.entries.has(name):
@@ -459,16 +487,20 @@ class RegistryService(PeerListener, NodeService):
         await self._erlang_entries.stop()
 
 
-class _Provider:
-    """A process that offers services of this node."""
+class _Provider(Struct, eq=False):
+    """A process that offers services of this node.
 
-    __slots__ = ("monitor", "names", "replaced")
+    Its monitor calls it with the exit reason. A ``partial`` would be three more objects for the garbage collector.
+    """
 
-    monitor: Monitor
+    registry: RegistryService
+    pid: Pid
+    names: dict[Hashable, Any]  # by their keys
+    replaced: tuple[Hashable, ...] = ()  # the keys that successors have taken during its cleanup
+    monitor: Monitor | None = None
 
-    def __init__(self, names: dict[Hashable, Any]) -> None:
-        self.names = names  # by their keys
-        self.replaced: tuple[Hashable, ...] = ()  # the keys that successors have taken during its cleanup
+    def __call__(self, reason: Any) -> None:
+        self.registry._died(self, reason)
 
 
 async def _erlang_services(context: ServiceContext, node: Atom) -> list[tuple[Any, Pid]] | None:

@@ -9,9 +9,9 @@ entry. A node that learns of the end by comparing copies reports ``ServiceUnregi
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from msgspec import Struct, field
 
@@ -35,7 +35,10 @@ SERVICE_ENTRY: Final = Atom("service_entry")
 NODEDOWN: Final = Atom("nodedown")
 UNKNOWN: Final = Atom("unknown")
 
-Result = TypeVar("Result")
+Record = tuple[Atom, Any, Pid, Atom, Mapping[Any, Any]]
+"""The value of an entry: ``{service_entry, Name, Pid, Node, Meta}``."""
+
+_MAPPING: Final = (dict, Mapping)  # ``dict`` comes first, because the check of an abstract class is slow.
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,12 +163,12 @@ class RegistryState:
 
     def lookup(self, name: Any) -> list[Service]:
         """The services of a name, ours first, the others by the names of their nodes."""
-        return [_service(entry) for entry in self.entries.shown(name)]
+        return [service_of(entry.value) for entry in self.entries.shown(name)]
 
     def lookup_on(self, node: Atom, name: Any) -> Service | None:
         """The service of one node, even if that node is dead."""
         entry = self.entries.of_node(node).get(term_key(name))
-        return None if entry is None else _service(entry)
+        return None if entry is None else service_of(entry.value)
 
     def write(self, operation: Operation, wall_ms: int) -> Applied:
         """Apply an operation.
@@ -175,8 +178,9 @@ class RegistryState:
             ValueError: The name isn't a term, ``meta`` isn't a mapping, or something is too large.
         """
         match operation:
-            case Register():
-                return _told(self._register(self.entries.put, operation, wall_ms))
+            case Register(name, pid, meta, replaces):
+                key = term_key(name)
+                return _told(self.entries.publish(key, self.prepare(key, name, pid, meta, wall_ms, replaces=replaces)))
             case Unregister(names):
                 return _told(self.entries.remove(names, wall_ms))
             case ProcessDown(names, reason):
@@ -185,19 +189,17 @@ class RegistryState:
                 return _told(ended, (reason,))
         return _told(self.entries.apply(operation, wall_ms))
 
-    def store(self, operation: Register, wall_ms: int) -> Entry:
-        """Register a service for a caller that announces it itself."""
-        entry, _ = self._register(self.entries.store, operation, wall_ms)
-        return entry
-
-    def _register(self, put: Callable[[Any, Any, int], Result], operation: Register, wall_ms: int) -> Result:
-        name, pid, meta = operation.name, operation.pid, operation.meta
-        if not isinstance(pid, Pid) or not _is_mapping(meta):
+    def prepare(
+        self, key: Hashable, name: Any, pid: Pid, meta: Mapping[Any, Any], wall_ms: int, *, replaces: bool = False
+    ) -> Entry:
+        """Make the entry of a service. ``key`` is the ``term_key`` of its name. Raises as ``write`` does."""
+        if not isinstance(pid, Pid) or not isinstance(meta, _MAPPING):
             raise ValueError("a service needs a name, a Pid, and a mapping as meta, in this order")
-        if term_key(name) in self.entries.of_node(self._node) and not operation.replaces:
+        if key in self.entries.of_node(self._node) and not replaces:
             raise NameTaken(f"this node has a service {name!r}")
+        value = (SERVICE_ENTRY, name, pid, self._node, meta)
         try:
-            return put(name, (SERVICE_ENTRY, name, pid, self._node, meta), wall_ms)
+            return self.entries.state.prepare_put((name, self._node), value, wall_ms)
         except MapFull as error:
             raise ValueError(self._why_full(name, error.reason)) from None
 
@@ -236,21 +238,17 @@ def is_internal(name: Any) -> bool:
     return isinstance(name, Atom) and name.startswith("barrel_p2p_")
 
 
-def _is_mapping(term: Any) -> bool:
-    """The check of an abstract class is slow."""
-    return term.__class__ is dict or isinstance(term, Mapping)
-
-
 def _is_service(value: Any, name: Any, node: Atom) -> bool:
-    if value.__class__ is not tuple or len(value) != 5 or value[0].__class__ is not Atom:
+    if type(value) is not tuple or len(value) != 5:
         return False
-    if value[0] != "service_entry" or value[2].__class__ is not Pid or not _is_mapping(value[4]):
+    tag, its_name, pid, its_node, meta = value
+    if type(tag) is not Atom or tag != SERVICE_ENTRY or type(its_node) is not Atom or its_node != node:
         return False
-    if value[3].__class__ is not Atom or value[3] != node:
+    if type(pid) is not Pid or not isinstance(meta, _MAPPING):
         return False
-    if type(name) is str and type(value[1]) is str:
-        return value[1] == name
-    return term_key(value[1]) == term_key(name)
+    if type(name) is str and type(its_name) is str:
+        return its_name == name
+    return term_key(its_name) == term_key(name)
 
 
 def _told(applied: Applied, reason: tuple[Any] | None = None) -> Applied:
@@ -298,6 +296,6 @@ def service_slices(delta: Any) -> Iterator[Any] | None:
     return (_with_reason(part, *reason) for part in parts)
 
 
-def _service(entry: Entry) -> Service:
-    _, name, pid, node, meta = entry.value
+def service_of(record: Record) -> Service:
+    _, name, pid, node, meta = record
     return new_service(name, pid, node, meta)

@@ -94,10 +94,17 @@ def read_entries(term: Any, rules: Rules, wall_ms: int) -> Read:
     for fault in malformed:
         read.refuse(fault)
     future = pack(wall_ms + rules.max_ahead_ms + 1)
+    check = rules.check
     for entry in entries:
         if entry.more:
             entry.more = keep_recent(entry.more, entry.stamp)
-        reason = _refusal(entry, rules, future)
+        # The reader measures only small entries, which are far from all limits of size.
+        reason = None if entry.size and entry.stamp < future else _exceeded_limit(entry, rules, future)
+        if reason is None and check is not None:
+            try:
+                reason = check(entry)
+            except Exception:  # a validator is the user's code
+                reason = "check_failed"
         if reason is None:
             read.entries.append(entry)
         else:
@@ -107,20 +114,15 @@ def read_entries(term: Any, rules: Rules, wall_ms: int) -> Read:
     return read
 
 
-def _refusal(entry: Entry, rules: Rules, future: int) -> str | None:
-    is_large = not entry.size  # The reader measures only small entries, which are far from all limits.
+def _exceeded_limit(entry: Entry, rules: Rules, future: int) -> str | None:
+    is_large = not entry.size
     if is_large and entry.live and not unchecked(fits, entry.value, rules.max_value_bytes):
         return "value_too_large"
     if entry.stamp >= future:
         return "future"
     if is_large and not unchecked(fits, entry.key, rules.max_key_bytes):
         return "key_too_large"
-    if rules.check is None:
-        return None
-    try:
-        return rules.check(entry)
-    except Exception:  # a validator is the user's code
-        return "check_failed"
+    return None
 
 
 def entry_term(entry: Entry) -> tuple[Any, ...]:
