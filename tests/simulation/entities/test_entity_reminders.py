@@ -362,6 +362,30 @@ async def test_a_host_holds_only_its_own_reminders_that_are_due_soon(world, sent
     assert sorted(key for key, _, _ in sent) == list(range(600))
 
 
+@story
+async def test_a_reminder_that_waits_in_an_ending_process_goes_to_its_successor_at_once(world):
+    class Cart(Entity):
+        kind = "cart"
+
+        async def init(self, key, state=None):
+            pass
+
+        @method
+        async def close(self):
+            await self.remind_after("expire", 0)
+            await asyncio.sleep(0.1)
+            return Stop("normal", None)
+
+        async def handle_reminder(self, name):
+            woken.append(name)
+
+    woken = []
+    host = await world.start("host", lambda node: node.entities.register(Cart))
+    await host.run(Cart.ref("ann").close)
+    await asyncio.sleep(0.1)
+    assert woken == ["expire"]
+
+
 async def test_an_entity_without_a_node_names_the_test_kit():
     for use in Outbox().save(1), Outbox().plan("mail", 1), Outbox().cancel("mail"):
         with pytest.raises(NotInProcess, match="LocalCluster"):

@@ -9,6 +9,8 @@ from contextlib import suppress
 import pytest
 
 from barrel_p2p import CallError, Entity, Refused, Stop, exit, method, self_pid, send_after
+from barrel_p2p.entities.keys import Key
+from harness.internals import service_behind
 from harness.stories import story
 
 COUNT = 10
@@ -55,7 +57,7 @@ class ConcurrentJob(Job):
 
 
 @pytest.mark.parametrize("kind", [Job, ConcurrentJob])
-@pytest.mark.parametrize("end", ["idle", "timers", "stop", "kill", "refusal", "crash", "failed init"])
+@pytest.mark.parametrize("end", ["idle", "timers", "stop", "kill", "restart", "refusal", "crash", "failed init"])
 @story
 async def test_an_ended_entity_needs_no_collector(world, monkeypatch, kind, end):
     async def submit_all():
@@ -65,6 +67,8 @@ async def test_an_ended_entity_needs_no_collector(world, monkeypatch, kind, end)
                 if end == "kill":
                     await asyncio.sleep(0.1)
                     exit(pid, "kill")
+                if end == "restart":  # as for a move
+                    await service_behind(host.node.entities).hosts["job"].restart(Key((end, number)))
 
     monkeypatch.setattr(Job, "started", [])
     host = await world.start("host", lambda node: node.entities.register(kind))

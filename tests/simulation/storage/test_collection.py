@@ -7,6 +7,7 @@ import pytest
 from barrel_p2p import Entity, StaleEpoch, method
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.storage.embedded import collection
+from barrel_p2p.storage.embedded.register import NEW_IN_A_ROW
 from barrel_p2p.storage.embedded.wire import List
 from harness.internals import service_behind
 from harness.storage.bits import query
@@ -103,6 +104,25 @@ async def test_a_claim_without_a_state_outlives_its_row_and_keeps_its_writes_in_
         await hosts[0].run(lambda: asyncio.gather(*(store.write(claim, b"%d" % number) for number in range(5))))
         assert await hosts[0].run(store.read, "cart", row) == b"4"
         await hosts[0].run(store.delete, claim)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("on_partition", "may_skip_epochs"), [("wait", True), ("serve", False)])
+@story
+async def test_new_keys_do_not_hide_a_state_from_before_a_collection(world, on_partition, may_skip_epochs):
+    """Among hosts that serve alone, the greater epoch wins a merge. So a key must not get one for nothing."""
+    first, *_ = hosts = await world.cluster(3, lambda node: node.entities.register(Cart, on_partition=on_partition))
+    store, row = store_of(first).registers, Key("kept").row()
+    old, _ = await first.run(store.take, "cart", row)
+    await first.run(store.write, old, b"tea")
+    await put(first, "ann", ["tea"])
+    await put(first, "ann", None)
+    await collect(hosts)
+    for key in range(NEW_IN_A_ROW):
+        await first.run(store.take, "cart", Key(key).row())
+    new, state = await first.run(store.take, "cart", row)
+    assert state == b"tea" and (new.epoch > old.epoch + 1) == may_skip_epochs
+    assert not await first.run(store.holds, old)
 
 
 @pytest.mark.slow
