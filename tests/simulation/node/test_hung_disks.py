@@ -127,7 +127,8 @@ async def test_an_own_write_is_not_overtaken_by_an_earlier_one_that_has_waited(w
     assert orders(second.node)["17"] == "paid"
 
 
-@pytest.mark.parametrize("seed", seeds(3, for_release=100))
+# With the seeds 29 and 40, a client's broadcast misses the member whose file it asks about.
+@pytest.mark.parametrize("seed", sorted({*seeds(3, for_release=100), 29, 40}))
 def test_what_was_confirmed_survives_hung_disks_and_the_death_of_all_nodes(seed):
     async def write(node, key):
         with suppress(FlushError):

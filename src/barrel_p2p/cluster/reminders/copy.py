@@ -283,6 +283,11 @@ class Copy(NodeService):
             await self.context.sleep(0)  # Broadcasts that wait leave before the messages of a later turn.
             await self.context.ping(neighbours[0], SEND_OFF_S)
 
+    async def deliver(self, peer: Atom, key: Any) -> bool:
+        """Send the entry of a key, live or removed, to one node. Return whether it has arrived."""
+        entry = self._state.map.entry(key)
+        return await self._replica.deliver_entries(peer, [] if entry is None else [entry])
+
     async def sync(self) -> None:
         """Wait until the writes so far survive a power failure. Raises StoreError."""
         await self.send_off()

@@ -10,7 +10,7 @@ from barrel_p2p.cluster.reminders import runs
 from barrel_p2p.cluster.reminders.absence import Absence
 from barrel_p2p.cluster.reminders.copy import Copy
 from barrel_p2p.cluster.reminders.kinds import parked
-from barrel_p2p.cluster.reminders.relay import ANSWER_S, Relay
+from barrel_p2p.cluster.reminders.relay import Relay
 from barrel_p2p.cluster.reminders.runner import Runner
 from barrel_p2p.cluster.reminders.work import Work
 from barrel_p2p.copies.service import Copies
@@ -128,7 +128,7 @@ class RemindersService(NodeService):
         result = await self._relay.write(key, value)
         if result is None:  # The members run Erlang, or are slow. They get the write from this client's own copy.
             result = await self._store(key, value)
-            if has_cluster and not await self._reaches_member():
+            if has_cluster and not await self._reaches_member(key):
                 raise NotConnected(
                     "no member answers this client, or their disks hang. So the change of the reminder may be lost "
                     "when the client ends: repeat it",
@@ -136,11 +136,11 @@ class RemindersService(NodeService):
                 )
         return result
 
-    async def _reaches_member(self) -> bool:
-        """Whether the file of a member has all that this client has broadcast so far."""
-        await self._context.sleep(0)  # Broadcasts that wait leave before the messages of a later turn.
+    async def _reaches_member(self, key: Any) -> bool:
+        """Whether the file of a member has this client's write of a key."""
         for peer in self._overlay.linked:
-            if self._membership.table[peer].is_client or not await self._context.ping(peer, ANSWER_S):
+            # The broadcast isn't enough, because it may reach this member only through others.
+            if self._membership.table[peer].is_client or not await self.copy.deliver(peer, key):
                 continue
             # A member of 0.13.0 doesn't know this check, but writes its file before it answers.
             if await self._file_checks.ask(peer, REMINDERS) in ("complete", "absent"):
