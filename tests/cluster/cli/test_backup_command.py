@@ -94,11 +94,13 @@ def ask(shell: Shell, node: str, function: str, *arguments: str):
     return json.loads(shell.run("call", node, "shop", function, *arguments, "--timeout", "55", "--json"))
 
 
-def test_orders_that_are_backed_up_under_load_have_all_their_money(shell: Shell) -> None:
+@pytest.mark.parametrize("run", seeds(1, for_release=5))
+def test_orders_that_are_backed_up_under_load_have_all_their_money(shell: Shell, run: int) -> None:
+    """The orders go on during each round, and lengthen the next one. So a run has only a few rounds."""
     shop = start_cluster(shell, "shop", 3)
     ask(shell, shop, "open_shop", '"ann"', '"ben"', '"ben"')
     paid = 0
-    for round_ in seeds(1, for_release=20):
+    for round_ in seeds(1, for_release=4):
         assert "the backup is complete" in shell.run("backup", shop, "shop.backup", *OPS)
         copy = start_cluster(shell, f"copy{round_}", 3)
         assert "the restore is complete" in shell.run("restore", copy, "shop.backup", *OPS)
