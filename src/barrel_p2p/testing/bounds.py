@@ -116,7 +116,7 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         "_voter._waiting": MAX_BALLOTS,
         "views._support._questions": QUESTIONS_PER_HOST * nodes,
         "._alarms": 2 * MAX_ENTRIES + STALE,
-        "copy._partitions": MAX_CACHED_KEYS,
+        "Copy._partitions": MAX_CACHED_KEYS,
         "._jobs": MAX_ENTRIES,
         "._index.of_node[]": MAX_ENTRIES,
         ".due[]": MAX_ENTRIES,
