@@ -142,7 +142,7 @@ mutate: setup $(VENV)/.mutate  ## Small changes to a module that no test notices
 sim: setup  ## Simulated clusters of the protocol machines, faults included: the standard scenarios, as a table
 	$(BIN)/barrel sim --all
 
-sim-large: setup  ## The simulated tests that are too costly for CI (some six minutes of CPU time)
+sim-large: setup  ## The simulated tests that are too costly for CI (some ten minutes of CPU time)
 	$(PYTEST) -m large $(call workers,auto)
 
 sim-long: setup  ## The long forms, for a release: 200 whole nodes, a day beside a malicious member, 200 races for global names (some 90 minutes of CPU time)
@@ -263,7 +263,7 @@ bench-load: optimized postgres  ## Three hosts at three times their capacity (so
 
 release-check:  ## All checks of a release (root only, some hours)
 	TEST_ALL_RELEASES=1 .ci/run
-	.ci/run audit docs test-released test-free-threaded test-as-user test-windows test-tools test-allocator alerts fuzz-quick fuzz oracle sim sim-large sim-long sim-seeds sim-shifts sim-sick sim-recovery chaos
+	.ci/run audit docs test-released test-newest-python test-free-threaded test-as-user test-windows test-tools test-allocator alerts fuzz-quick fuzz oracle sim sim-large sim-long sim-seeds sim-shifts sim-sick sim-recovery chaos
 	$(MAKE) sim-shifts SHIFTS="4 20" QUICK=1
 	$(MAKE) workloads SEEDS=50
 	for seed in 1 2 3 4 5; do $(MAKE) chaos-entities SEED=$$seed || exit; done

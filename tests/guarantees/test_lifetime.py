@@ -94,6 +94,7 @@ async def check_complaints(bench):
 @pytest.mark.slow
 @promise("node", "tasks", "turns", "waits-end", "no-effect", "ended-process", "cancellation", "awaits")
 @pytest.mark.cpu_bound
+@pytest.mark.large
 @rows(SIMULATED)
 def test_simulated_nodes(operation, caplog):
     World().play(lambda world: healthy_cluster(operation, Bench(world, caplog)))

@@ -18,6 +18,8 @@ import venv
 from dataclasses import dataclass
 from pathlib import Path
 
+import pytest
+
 V0_1_0_FIRST = "66c94ce"  # 0.1.0 had two builds
 V0_1_0 = "88e6931"
 V0_2_0 = "3a78c804"
@@ -49,8 +51,8 @@ RELEASES = (
     V0_12_0,
     V0_13_0,
 )
-#: These brought no new format, and no test names them. Only ``TEST_ALL_RELEASES=1`` builds and tries them.
-WITHOUT_A_NEW_FORMAT = (V0_5_0, V0_6_0, V0_7_0, V0_9_0, V0_10_0, V0_11_0)
+#: These brought no new format. Only ``TEST_ALL_RELEASES=1`` builds and tries them.
+WITHOUT_A_NEW_FORMAT = (V0_4_0, V0_5_0, V0_6_0, V0_7_0, V0_8_0, V0_9_0, V0_10_0, V0_11_0)
 COMMITS = tuple(each for each in RELEASES if each not in WITHOUT_A_NEW_FORMAT or os.environ.get("TEST_ALL_RELEASES"))
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -74,6 +76,15 @@ class Release:
 
 #: The code under test, for tests that treat it as one more version.
 TODAY = Release("today", ROOT, Path(sys.executable))
+
+
+def between(first: str, last: str) -> list[str]:
+    """The ``COMMITS`` from one release to another, with both ends."""
+    return [each for each in RELEASES[RELEASES.index(first) : RELEASES.index(last) + 1] if each in COMMITS]
+
+
+def needs_release(commit: str) -> pytest.MarkDecorator:
+    return pytest.mark.skipif(commit not in COMMITS, reason=f"only TEST_ALL_RELEASES=1 builds {commit}")
 
 
 def built(commit: str) -> Release:

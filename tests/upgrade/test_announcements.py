@@ -19,7 +19,7 @@ from harness.internals import kernel_of
 from harness.logs import warnings_in
 from harness.os_process import Command
 from harness.waiting import until
-from upgrade.releases import V0_1_0, V0_2_0, V0_3_0, V0_4_0, Release, built
+from upgrade.releases import V0_1_0, V0_2_0, V0_3_0, V0_4_0, Release, built, needs_release
 
 BILLING = Atom("billing@127.0.0.1")
 
@@ -88,7 +88,13 @@ def test_a_node_of_the_last_release_serves_what_it_announces(
 
 
 @pytest.mark.parametrize(
-    ("commit", "version"), [(V0_1_0, "0.1.0"), (V0_2_0, "0.2.0"), (V0_3_0, "0.3.0"), (V0_4_0, "0.4.0")]
+    ("commit", "version"),
+    [
+        (V0_1_0, "0.1.0"),
+        (V0_2_0, "0.2.0"),
+        (V0_3_0, "0.3.0"),
+        pytest.param(V0_4_0, "0.4.0", marks=needs_release(V0_4_0)),
+    ],
 )
 def test_an_earlier_release_is_refused_and_named_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, options: dict[str, Any], commit: str, version: str

@@ -7,10 +7,10 @@ import re
 import pytest
 
 from harness.paths import ROOT
-from upgrade.releases import TODAY, V0_8_0, built
+from upgrade.releases import TODAY, V0_8_0, built, needs_release
 from upgrade.running import Program
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.timeout(600), needs_release(V0_8_0)]
 
 PAGE = "docs/reference/old-data.md"
 

@@ -17,7 +17,7 @@ import pytest
 from barrel_p2p.auth.endorsement import MAX_LINKS
 from harness.storage.postgres import Postgres
 from harness.waiting import block_until
-from upgrade.releases import COMMITS, TODAY, V0_1_0_FIRST, V0_13_0, built
+from upgrade.releases import COMMITS, TODAY, V0_1_0_FIRST, V0_2_0, V0_4_0, V0_5_0, V0_12_0, V0_13_0, between, built
 from upgrade.running import Program, addresses
 from upgrade.scripts.samples import EVERYTHING, KEYS, LARGE, VALUES, describe
 
@@ -282,9 +282,9 @@ def test_a_node_remembers_the_kinds_that_have_saved_elsewhere(commit, start, tmp
 
 #: Since 0.5.0, a key with a list of small numbers gives its kind records, and so the layout 3.
 BACKUPS = [
-    (COMMITS[2], 1),
-    *((commit, 2) for commit in COMMITS[2:5]),
-    *((commit, 3) for commit in COMMITS[5 : COMMITS.index(V0_13_0)]),
+    (V0_2_0, 1),
+    *((commit, 2) for commit in between(V0_2_0, V0_4_0)),
+    *((commit, 3) for commit in between(V0_5_0, V0_12_0)),
     *((commit, 4) for commit in COMMITS[COMMITS.index(V0_13_0) :]),
 ]
 

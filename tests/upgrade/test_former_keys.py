@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from upgrade.releases import TODAY, V0_3_0, V0_4_0, built
+from upgrade.releases import TODAY, V0_3_0, V0_4_0, built, needs_release
 from upgrade.running import Program
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.timeout(600), needs_release(V0_4_0)]
 
 
 def test_entities_maps_and_retries_find_the_data_of_either_release(tmp_path):

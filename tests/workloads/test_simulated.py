@@ -67,6 +67,7 @@ def test_workers_whose_loops_block(seed, size, rhythm, budget):
     World(seed).play(story)
 
 
+@pytest.mark.large
 @seeds
 def test_a_hundred_clients_call_subscribe_and_are_replaced(seed):
     async def story(world):

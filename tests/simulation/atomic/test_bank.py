@@ -280,7 +280,7 @@ async def run_bank(world):
     assert {key: await host.run(Account.ref(key, timeout=120).add, 0) for key in ACCOUNTS} == expected
 
 
-@pytest.mark.parametrize("seed", seeds(2, first=1))
+@pytest.mark.parametrize("seed", seeds(1, first=1, for_release=2))
 @pytest.mark.parametrize("has_pages", [True, False], ids=["with pages", "with ids that expire at once"])
 def test_every_transfer_ends_the_money_is_exact_and_no_reply_stays_held(seed, has_pages, monkeypatch, tmp_path):
     world = World(seed)

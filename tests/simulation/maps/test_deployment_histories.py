@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 SIZES = {3: 25, 4: 25, 5: 25, 8: 15, 12: 10}  # with their weights
 
 
-@pytest.mark.parametrize("seed", seeds(4, first=1, for_release=100))
+@pytest.mark.parametrize("seed", seeds(2, first=1, for_release=100))
 def test_a_random_history_has_no_fault(seed):
     world = World(seed)
     (size,) = world.rng.choices(list(SIZES), list(SIZES.values()))

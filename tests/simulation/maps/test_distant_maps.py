@@ -45,6 +45,7 @@ def test_the_partners_of_all_holders_form_one_tree(numbers):
 
 
 @pytest.mark.slow
+@pytest.mark.large
 @story
 async def test_distant_copies_converge_within_seconds_and_then_hold_no_connection(world):
     hosts = await world.cluster(30, dist_gc_sweep_period_ms=5000, dist_gc_min_age_ms=10_000)

@@ -31,7 +31,8 @@ async def open_shops(world, **options):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("role", ["member", pytest.param("client", marks=pytest.mark.large)])
+@pytest.mark.large
+@pytest.mark.parametrize("role", ["member", "client"])
 @pytest.mark.parametrize("fault", ["stop", "kill", "power", "hang", "link", "link out", "link in"])
 @story
 async def test_healthy_nodes_wait_once_and_for_a_lease_at_most(world, role, fault):

@@ -9,7 +9,7 @@ from barrel_p2p import CallError, CallTimeout, Entity, Overloaded, Refused, meth
 from barrel_p2p.entities.overload.throttle import Throttle
 from harness.stories import story
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.large]
 
 KEYS = 4
 LATENCY_S = 0.02  # A host counts a timeout from the arrival of the call.

@@ -16,7 +16,7 @@ from harness.recovery.load import set_timeouts
 from harness.recovery.plans import TIGHT, draw
 from harness.samples import seeds
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.large]
 
 HARD_SEEDS = [
     40,  # Saves take most of their timeout.
