@@ -99,6 +99,11 @@ class ConcurrentJob(Job):
     concurrent_reminders = True
 
 
+class LimitedJob(Job):
+    kind = "limited_job"
+    max_running_reminders = 8
+
+
 async def _run_jobs(kind: type[Job], keys: range) -> None:
     goal = Job.finished + len(keys)
     for first in range(0, len(keys), 100):
@@ -108,14 +113,17 @@ async def _run_jobs(kind: type[Job], keys: range) -> None:
 
 @group(100, 3000, is_new=True)
 async def jobs(n: int, cluster: LocalCluster) -> None:
-    for kind in (Cart, Job, ConcurrentJob):
+    for kind in (Cart, Job, ConcurrentJob, LimitedJob):
         cluster.nodes[0].entities.register(kind)
     await Cart.ref(-1).refill()
     await _run_jobs(Job, range(-1, 0))
     await _run_jobs(ConcurrentJob, range(-2, -1))
+    await _run_jobs(LimitedJob, range(-2, -1))
     with timed(call := "an atomic call that saves, without a reminder", n):
         await call_carts(n, "refill")
     with timed("a job, from its submit to its saved result", n, call):
         await _run_jobs(Job, range(n))
     with timed("a job with `concurrent_reminders`", n, call):
         await _run_jobs(ConcurrentJob, range(n))
+    with timed("a job with `max_running_reminders`", n, call):
+        await _run_jobs(LimitedJob, range(n))

@@ -7,12 +7,24 @@ import shutil
 import subprocess
 from collections.abc import Callable
 from contextlib import AsyncExitStack
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from barrel_p2p import Node, send, spawn
+from barrel_p2p import Node, call, send, spawn, via
 from barrel_p2p.testing import LocalCluster
-from benchmarks.widths.parts import CALL, COMMIT, INSERT, SCAN, enter, redis_port, time_plain_calls, time_sqlite, wait
+from benchmarks.widths.parts import (
+    CALL,
+    COMMIT,
+    INSERT,
+    SCAN,
+    Echo,
+    enter,
+    redis_port,
+    time_plain_calls,
+    time_sqlite,
+    wait,
+)
 from benchmarks.widths.timing import each, group, leave_out, repeat, report, timed, until
 
 PG_LOOKUP: Final = Path(__file__).parents[1] / "pg_lookup.escript"
@@ -74,6 +86,33 @@ async def elections(n: int, cluster: LocalCluster) -> None:
     repeat("`election.leader`", 5000, lambda number: bob.election.leader(number % n))
     await each("an idle second with n leaders", 1, lambda _: asyncio.sleep(1))
     repeat("`placement.place` with a key of n bytes", 5000, lambda _: alice.placement.place("k" * n))
+
+
+@group(10, 1000, nodes=3, lease_ms=2000, name="leaders_with_a_quorum")
+async def leaders(n: int, cluster: LocalCluster) -> None:
+    alice, bob, _ = cluster.nodes
+    for name in range(n):
+        alice.election.lead(name, quorum=2)
+    await until(lambda: all(map(bob.election.leader, range(n))))
+    await asyncio.sleep(2)
+    await each("an idle second with n leaders and a lease of 2 s", 4, lambda _: asyncio.sleep(1))
+
+
+@group(3, 10, nodes=0, is_new=True)
+async def pool_choices(n: int) -> None:
+    async with LocalCluster(n + 1) as cluster:
+        caller, *workers = cluster.nodes
+        for number, node in enumerate(workers):
+            await Echo.start(name=via("pool", "echo", meta={"zone": number % 2}), node=node)
+        await until(lambda: len(caller.registry.lookup("echo")) == n)
+
+        def ask(number: int, **choice: Any) -> object:
+            return call(via("pool", "echo", **choice), number, node=caller)
+
+        await asyncio.gather(*map(ask, range(10 * n)))
+        await each(plain := "a call to a pool of n instances", 2000, ask)
+        await each("the same with `where`", 2000, lambda number: ask(number, where={"zone": 0}), plain)
+        await each("the same with `prefer`", 2000, lambda number: ask(number, prefer={"zone": 0}), plain)
 
 
 @group(100, 10_000, nodes=2, has_target=True)
@@ -173,6 +212,35 @@ async def map_defaults(n: int, cluster: LocalCluster) -> None:
     repeat(read := "the read of a key", n, lambda key: ours[key])
     repeat("`setdefault` of a present key", n, lambda key: ours.setdefault(key, 0), read)
     await each("`aopen` of a map with 2n keys", 1, lambda _: bob.maps.aopen("m"), clock="wall")
+
+
+@group(100, 10_000, nodes=2, is_new=True)
+async def expiring_keys(n: int, cluster: LocalCluster) -> None:
+    plain, _ = [await node.maps.aopen("plain") for node in cluster.nodes]
+    expiring, _ = [await node.maps.aopen("expiring", ttl_ms=3_600_000) for node in cluster.nodes]
+    repeat(write := "a write without `ttl_ms`", n, lambda key: plain.__setitem__(key, 0))
+    repeat("a write with `ttl_ms`", n, lambda key: expiring.__setitem__(key, 0), write)
+    repeat(read := "a read without `ttl_ms`", 50_000, lambda number: plain[number % n])
+    repeat("a read with `ttl_ms`", 50_000, lambda number: expiring[number % n], read)
+    repeat(size := "`len` without `ttl_ms`", 1000, lambda _: len(plain))
+    repeat("`len` with `ttl_ms`", 1000, lambda _: len(expiring), size)
+
+
+@dataclass(frozen=True)
+class Route:
+    model: str
+    weights: list[int]
+
+
+@group(1, 1000, nodes=2, is_new=True)
+async def frozen_objects(n: int, cluster: LocalCluster) -> None:
+    routes, _ = [await node.maps.aopen("routes") for node in cluster.nodes]
+    fields = {"model": "small", "weights": list(range(n))}
+    route = Route(**fields)
+    repeat(write := "the write of a dict with n items", 200, lambda key: routes.__setitem__(key, fields))
+    repeat(read := "the read of that dict", 10_000, lambda number: routes[number % 200])
+    repeat("the write of a frozen object", 200, lambda key: routes.__setitem__(200 + key, route), write)
+    repeat("the read of a frozen object", 10_000, lambda number: routes[200 + number % 200], read)
 
 
 async def _time_topics(name: str, sender: Any, receiver: Any, topics: list[str]) -> None:

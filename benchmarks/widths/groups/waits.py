@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+from contextlib import AsyncExitStack
 from typing import Any
 
-from barrel_p2p import Node, client, receive
+from barrel_p2p import Node, call, client, receive
 from barrel_p2p.testing import LocalCluster
 from barrel_p2p.testing.world import World
-from benchmarks.widths.parts import Cart, enter
+from benchmarks.widths.parts import Cart, Echo, enter
 from benchmarks.widths.timing import COOKIE, each, group, timed
 
 
@@ -75,6 +76,27 @@ async def default_secret(n: int) -> None:
     given = "the start and stop of a node with a `cluster_secret`"
     await each(given, 10, lambda _: _start_and_stop(data_dir="given", cluster_secret=secret))
     await each("the same without a secret", 10, lambda _: _start_and_stop(data_dir="default"), given)
+
+
+@group(1, nodes=0, is_new=True)
+async def free_ports(n: int) -> None:
+    """The called node is in no discovery directory of the client, as on another machine."""
+    async with Node("seed@127.0.0.1", data_dir="seed") as seed:
+        contact = {"contact_nodes": [seed.name], "peers": {seed.name: seed.listen_address}}
+        async with Node("far@127.0.0.1", data_dir="far", discovery_dir="far/list", **contact) as far:
+            await Echo.start(name="echo", node=far)
+            await far.wait_ready()
+
+            async def first_call(row: str, peers: dict[str, Any], beside: str | None = None) -> None:
+                async with AsyncExitStack() as stack:
+                    with timed(row, beside=beside, clock="wall"):
+                        caller = client(contact_nodes=[seed.name], peers=contact["peers"] | peers)
+                        await stack.enter_async_context(caller)
+                        await call(("echo", far.name), 0, node=caller)
+
+            await first_call("the first client of a program, until a node answers", {far.name: far.listen_address})
+            await first_call(given := "a new client's first call of a given port", {far.name: far.listen_address})
+            await first_call("a new client's first call of a free port", {}, given)
 
 
 @group(3, 10, nodes=0)
