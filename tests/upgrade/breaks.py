@@ -50,7 +50,6 @@ BREAKS = (
     Break("`flush` of a persistent map on a lone member"),
     Break("root with another account's `HOME`"),
     Break("a filter on the log's"),
-    Break("an alert on `entity.call.failures`"),
     Break("a function that you give to `DynamicSupervisor.start_child`"),
     Break(
         "a program that an offloaded function has started",

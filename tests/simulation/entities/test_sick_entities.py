@@ -229,6 +229,7 @@ async def test_a_failing_reminder_stays_listed_after_it_has_returned(world):
     await ask(host, "ann", "remind")
     await world.until(lambda: series(host, "reminder.failures").get(("account",), 0) >= 2)
     assert set(problems(host)) == {("reminder fails", "ann", "handle_reminder")}
+    await world.until(lambda: series(host, "call.failures")["account", "crashed"] == 2)
     assert "account 'ann' failed in handle_reminder('dun'): ConnectionError('the bank is down')" in lines(world)
     Account.bank_is_down = False
     await world.until(lambda: all(each.is_over for each in problems(host).values()))

@@ -43,7 +43,9 @@ from barrel_p2p.entities.reminders.slots import Slots
 from barrel_p2p.entities.reminders.timetable import Backlog, Timetable
 from barrel_p2p.entities.reminders.waking import Waking
 from barrel_p2p.entities.request import REMIND
+from barrel_p2p.entities.routing.failures import reason_of
 from barrel_p2p.errors import CallError, NoProc, StaleEpoch, StateUnavailable
+from barrel_p2p.metrics.instruments import CALL_FAILURES
 from barrel_p2p.process.call import GEN_CALL, gen_call
 from barrel_p2p.process.names import entity
 from barrel_p2p.storage import due
@@ -511,8 +513,9 @@ class Alarms:
             try:
                 await gen_call(GEN_CALL, pid, request, None, runtime)
                 return
-            except NoProc as error:
-                if error.may_have_run:
+            except CallError as error:
+                if not isinstance(error, NoProc) or error.may_have_run:
+                    self._context.telemetry.count(CALL_FAILURES, self._states.kind, reason_of(error))
                     raise
         await gen_call(GEN_CALL, entity(self._states.kind, key.term), request, None, runtime)
 

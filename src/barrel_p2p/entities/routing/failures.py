@@ -27,6 +27,11 @@ _REASONS: Final = {
 _CANCELLED: Final = "cancelled"
 
 
+def reason_of(error: CallError) -> str:
+    """The label of a failed call."""
+    return next(reason for kind_of_error, reason in _REASONS.items() if isinstance(error, kind_of_error))
+
+
 class CallFailures:
     def __init__(self, context: ServiceContext) -> None:
         self._context = context
@@ -42,8 +47,7 @@ class CallFailures:
         except Refused:
             raise
         except CallError as error:
-            reason = next(reason for kind_of_error, reason in _REASONS.items() if isinstance(error, kind_of_error))
-            self._telemetry.count(CALL_FAILURES, label, reason)
+            self._telemetry.count(CALL_FAILURES, label, reason_of(error))
             raise
         except asyncio.CancelledError:
             caller = current.get()
