@@ -103,22 +103,26 @@ class Gossip:
                     print(alarm)
 
         Args:
-            max_mailbox: The bound of the queue in messages. Default: no bound.
+            max_mailbox: The bound of the queue in messages. Default: the block ends once the payloads of other nodes
+                take twice ``send_hard_limit``, or that limit while nothing is read for a lease.
             when_full: ``drop`` skips messages, and ``exit`` ends the block. With ``wait`` the queue grows past its
                 bound, because a broadcast waits for no subscriber.
 
         Raises:
-            Exit: The queue was full, and ``when_full`` is ``exit``. The block is cancelled first. In an async
-                generator, the next read raises it instead.
+            Exit: The queue was full, and ``when_full`` is ``exit`` or there is no ``max_mailbox``. The block is
+                cancelled first. In an async generator, the next read raises it instead.
         """
         self._early.use_cluster()
         by_tag = self._driver.subscribers
         with listening(self._context.runtime, tag, max_mailbox, when_full, _payload_of) as listener:
             subscribers = by_tag.setdefault(Atom(tag), Subscribers())
             subscribers.add(listener.process)
+            if max_mailbox is None:
+                self._driver.listeners.add(listener.process)
             try:
                 yield listener
             finally:
+                self._driver.listeners.remove(listener.process)
                 subscribers.remove(listener.process)
                 if not by_tag.get(tag):
                     by_tag.pop(tag, None)

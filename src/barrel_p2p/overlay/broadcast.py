@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from barrel_p2p.distribution.channel import IN_ORDER, Channel, Urgency
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.distribution.peer_driver import PeerDriver
+from barrel_p2p.distribution.unread import Listeners
 from barrel_p2p.errors import EncodeError, NotConnected
 from barrel_p2p.metrics.instruments import (
     GOSSIP_DROPPED,
@@ -96,6 +97,7 @@ class BroadcastDriver(PeerDriver):
         self._loss_log = RepeatLog(log, logging.WARNING, context.runtime.loop)
         self.known_since: Callable[[Atom], float] = lambda peer: context.now()
         self.subscribers: dict[str, Subscribers] = {}
+        self.listeners = Listeners(context)
         self.pacer = Pacer(context, self._neighbours)
 
     def stop(self) -> None:
@@ -268,3 +270,5 @@ class BroadcastDriver(PeerDriver):
         subscribers = self.subscribers.get(tag)
         if subscribers is not None:
             subscribers.tell((BROADCAST, (Atom(tag), payload)))
+            if peer is not None:
+                self.listeners.count_unpaced(subscribers, payload)

@@ -129,7 +129,7 @@ class BoundedProcess(Process):
         """``on_drop`` is called if ``drop`` discards the message, now or after the next turns of the process."""
         size = 0
         if source is not None:
-            size = _weight(message)
+            size = weight_of(message)
             if self.admit is not None:
                 message = self.admit(source, message)
                 if message is None:
@@ -158,7 +158,7 @@ class BoundedProcess(Process):
             self.runtime.loop.call_soon(self._check_burst, self._burst)
         if self._burst is None or self._burst.bytes >= MAX_BYTES:
             return False
-        self._burst.add(message, OVERHEAD + (size or _weight(message)), on_drop)
+        self._burst.add(message, OVERHEAD + (size or weight_of(message)), on_drop)
         return True
 
     def _joins_backlog(self, message: Any, size: int) -> bool:
@@ -168,7 +168,7 @@ class BoundedProcess(Process):
             return False
         if self._backlog is None:
             self._backlog = deque()
-        size = OVERHEAD + (size or _weight(message))
+        size = OVERHEAD + (size or weight_of(message))
         self._backlog.append(size)
         self._backlog_bytes += size
         return True
@@ -187,7 +187,7 @@ class BoundedProcess(Process):
 
     def _foreign_weight(self, call: Any) -> int:
         _, (caller, _), _ = call
-        return 0 if caller.node == self.pid.node else _weight(call)
+        return 0 if caller.node == self.pid.node else weight_of(call)
 
     def _check_burst(self, burst: Burst) -> None:
         """Apply the policy to the rest of a burst. The process has had a turn since the last check."""
@@ -283,7 +283,7 @@ def is_awaited_call(runtime: Runtime, message: Any) -> bool:
     return isinstance(waiter.waiter if type(waiter) is CopyingWaiter else waiter, Waiter)
 
 
-def _weight(message: Any) -> int:
+def weight_of(message: Any) -> int:
     with suppress(EncodeError):  # a local message may hold anything, and another a fun that no node reads any more
         return weigh(message)
     return 0

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 
 from barrel_p2p.process.process import DEAD, RUNNING, Process
@@ -17,6 +17,9 @@ class Subscribers:
     def __len__(self) -> int:
         """The number of subscribers, of which some may have died."""
         return len(self._processes)
+
+    def __iter__(self) -> Iterator[Process]:
+        return iter(self._processes)
 
     def add(self, process: Process) -> None:
         """Subscribe ``process``. Subscribing twice has no further effect."""

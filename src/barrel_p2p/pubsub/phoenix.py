@@ -118,5 +118,6 @@ class PhoenixPubSub(Topics):
                 case (Atom() as what, bytes() | str() as topic, message, _) if what == FORWARD:
                     key = topic.encode() if isinstance(topic, str) else topic  # Elixir has no limit.
                     self._subscribers.deliver(key, message, current_process())
+                    self._subscribers.listeners.count_unpaced(self._subscribers.topics.get(key, ()), message)
                 case (_, Atom("join"), other, _):
                     self._listen(other)

@@ -12,17 +12,17 @@ from typing import Any
 from msgspec import Struct, field
 
 from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.distribution.unread import Listeners
 from barrel_p2p.errors import EncodeError, NotConnected
 from barrel_p2p.metrics.instruments import PUBSUB_DROPPED
 from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.bounded import BoundedProcess, WhenFull
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.listener import listening
-from barrel_p2p.process.process import DEAD, RUNNING, Process
+from barrel_p2p.process.process import DEAD, Process
 from barrel_p2p.process.runtime import Runtime
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.threads import loop_only
-from barrel_p2p.pubsub.unread import Unread
 from barrel_p2p.support.blocks import asynccontextmanager
 from barrel_p2p.support.shown import shown
 from barrel_p2p.support.tables import remove_inner
@@ -38,8 +38,6 @@ OnRoom = list[Callable[[], None]]
 class _Subscriber(Struct):
     end: Monitor  # tells when the process ends
     topics: dict[bytes, None] = field(default_factory=dict)
-    is_bounded_by_size: bool = False  # It is a listener without ``max_mailbox``.
-    unread: Unread | None = None  # of such a listener, once it has lagged behind
 
 
 class Subscribers:
@@ -61,6 +59,7 @@ class Subscribers:
         self._topic_changed = topic_changed
         self._unsubscribed = unsubscribed
         self._subscribers: dict[Process, _Subscriber] = {}
+        self.listeners = Listeners(context)
         self.topics: dict[bytes, dict[Process, float]] = {}  # since when, the earliest first
 
     def subscribe(self, key: bytes, process: Process, *, is_bounded_by_size: bool = False) -> None:
@@ -69,7 +68,9 @@ class Subscribers:
         subscriber = self._subscribers.get(process)
         if subscriber is None:
             end = self._runtime.watch(process.pid, lambda _: self._forget(process))
-            subscriber = self._subscribers[process] = _Subscriber(end, is_bounded_by_size=is_bounded_by_size)
+            subscriber = self._subscribers[process] = _Subscriber(end)
+        if is_bounded_by_size:
+            self.listeners.add(process)
         subscriber.topics[key] = None
         is_new = key not in self.topics
         self.topics.setdefault(key, {}).setdefault(process, self._context.now())
@@ -91,8 +92,7 @@ class Subscribers:
         subscriber = self._subscribers.pop(process)
         for key in subscriber.topics:
             self._remove(key, process)
-        if subscriber.unread is not None:
-            subscriber.unread.close()
+        self.listeners.remove(process)
 
     def _remove(self, key: bytes, process: Process) -> None:
         remove_inner(self.topics, key, process)
@@ -116,20 +116,9 @@ class Subscribers:
                 put(message, source)
             if process.full and isinstance(process, BoundedProcess):
                 full[process] = process.on_room
-            elif is_behind and (unread := self._unread_of(process)) and unread.add(len(messages), size):
+            elif is_behind and (unread := self.listeners.unread_of(process)) and unread.add(len(messages), size):
                 full[process] = unread.on_room
         return full
-
-    def _unread_of(self, process: Process) -> Unread | None:
-        subscriber = self._subscribers.get(process)
-        if subscriber is None or not subscriber.is_bounded_by_size:
-            return None
-        if process.status != RUNNING:  # A generator's block stays open until its next read, which only raises.
-            process.mailbox.clear()
-            return None
-        if subscriber.unread is None:
-            subscriber.unread = Unread(self._context, process)
-        return subscriber.unread
 
     def deliver(self, key: bytes, message: Any, sender: Process | None) -> None:
         """Give a message to the subscribers. One with a full bounded mailbox makes ``sender`` wait."""

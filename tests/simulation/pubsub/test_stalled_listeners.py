@@ -101,3 +101,36 @@ async def test_publishers_go_on_when_a_full_listener_leaves_its_block(world):
     began = world.now
     await camera.run(publish, camera, range(60), SIZE)
     assert 2.9 < world.now - began < 4
+
+
+@pytest.mark.parametrize("service", [lambda node: node.gossip, lambda node: node.pubsub.phoenix("Shop.PubSub")])
+@pytest.mark.parametrize(
+    ("count", "pause_s", "warning"),
+    [(FITTING - 2, 100, None), (FITTING + 10, 1, None), (FITTING + 10, 100, "has stopped"), (99, 1, "too slowly")],
+)
+@story
+async def test_a_listener_whose_publishers_never_wait_gets_all_or_ends(world, service, count, pause_s, warning):
+    camera, web = await pair(world)
+    queues = []
+
+    async def read():
+        async with service(web.node).listen("prices") as messages:
+            queues.append(messages.process)
+            await asyncio.sleep(pause_s)
+            for _ in range(count):
+                await anext(messages)
+                await asyncio.sleep(1)
+
+    camera.run(service, camera.node)
+    reading = web.run(read)
+    await asyncio.sleep(1)
+    for _ in range(count):
+        camera.run(service(camera.node).broadcast, "prices", bytes(SIZE))
+        await asyncio.sleep(0.05)
+        assert queues[0].queued <= 2 * FITTING + 1
+    if warning is None:
+        await reading
+    else:
+        with pytest.raises(Exit, match="mailbox_full"):
+            await reading
+        assert len(warnings_of(world, warning)) == 1
