@@ -35,7 +35,7 @@ from benchmarks.support.publishing import Record, has_defaults, our_version
 
 MEMBERS = (1, 50)  # of each of the two receivers
 MESSAGE = {"type": "chat.line", "text": "x" * 100}
-PATIENCE_S = 300.0
+TIMEOUT_S = 300.0
 
 
 async def worker(backend: str, config: str) -> None:
@@ -74,9 +74,9 @@ async def worker(backend: str, config: str) -> None:
 def rate(workers: list[Child], group: str, members: int, count: int) -> float:
     sender, *receivers = workers
     for receiver in receivers:
-        receiver.ask(f"join {group} {members} {count}", PATIENCE_S)
-    (start,) = sender.ask(f"send {group} {count}", PATIENCE_S)
-    return count / (max(receiver.ask(f"finish {group}", PATIENCE_S)[0] for receiver in receivers) - start)
+        receiver.ask(f"join {group} {members} {count}", TIMEOUT_S)
+    (start,) = sender.ask(f"send {group} {count}", TIMEOUT_S)
+    return count / (max(receiver.ask(f"finish {group}", TIMEOUT_S)[0] for receiver in receivers) - start)
 
 
 def rivals(stack: ExitStack, directory: str, capacity: int) -> dict[str, tuple[str, dict[str, Any]]]:

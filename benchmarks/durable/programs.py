@@ -21,7 +21,7 @@ from benchmarks.support import event_loop
 from benchmarks.support.program import commands
 
 PADDING: Final = secrets.token_urlsafe(750)  # 1,000 bytes
-PATIENCE_S: Final = 60.0
+TIMEOUT_S: Final = 60.0
 POOL_SIZE: Final = 25
 
 
@@ -76,12 +76,12 @@ async def our_host(**options: Any) -> None:
 
 async def our_caller(hosts: list[str], **options: Any) -> None:
     async with Node(**options) as node:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while {node.entities.owner(Tally.kind, key) for key in range(200)} != set(hosts):  # noqa: ASYNC110
                 await asyncio.sleep(0.2)
         await drive(
-            lambda key: Tally.ref(key, timeout=PATIENCE_S).read(),
-            lambda key, request_id: Tally.ref(key, timeout=PATIENCE_S, request_id=request_id).add(),
+            lambda key: Tally.ref(key, timeout=TIMEOUT_S).read(),
+            lambda key, request_id: Tally.ref(key, timeout=TIMEOUT_S, request_id=request_id).add(),
         )
 
 
@@ -146,7 +146,7 @@ async def restate_caller(admin: str, ingresses: list[str], service: str) -> None
             async with session.post(url, headers=headers, skip_auto_headers=["Content-Type"]) as response:
                 return int(await response.read())
 
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         while True:  # until all nodes and partitions answer
             try:
                 async with session.post(f"{admin}/deployments", json={"uri": service}):

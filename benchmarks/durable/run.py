@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks import page
-from benchmarks.durable.systems import PATIENCE_S, SYSTEMS
+from benchmarks.durable.systems import SYSTEMS, TIMEOUT_S
 from benchmarks.support import event_loop
 from benchmarks.support.figures import summary
 from benchmarks.support.publishing import Record, file_system, has_defaults
@@ -33,10 +33,10 @@ def measure(names: list[str], given: argparse.Namespace) -> list[dict[str, Any]]
         Path(top).chmod(0o755)  # for the user of the database
         callers = {name: SYSTEMS[name].start(stack, Path(top, name).absolute()) for name in names}
         for caller in callers.values():
-            caller.wait_ready(PATIENCE_S)
+            caller.wait_ready(TIMEOUT_S)
 
         def sample(command: str, seconds: float) -> dict[str, float]:
-            return {name: callers[name].ask(f"{command} {seconds}", seconds + PATIENCE_S)[0] for name in names}
+            return {name: callers[name].ask(f"{command} {seconds}", seconds + TIMEOUT_S)[0] for name in names}
 
         sample("save 50", WARM_UP * given.seconds)
         for title, command in ROWS.items():

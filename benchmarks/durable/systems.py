@@ -17,7 +17,7 @@ from benchmarks.support.hosts import free_tcp_ports
 from benchmarks.support.publishing import our_version
 
 SERVERS: Final = 3
-PATIENCE_S: Final = 90.0
+TIMEOUT_S: Final = 90.0
 NPM_PACKAGES: Final = Path(__file__).parents[2] / ".cache" / "restate" / "node_modules" / "@restatedev"
 RESTATE_CONFIG: Final = """
 node-name = "node{number}"
@@ -49,7 +49,7 @@ class Ours:
         hosts = [f"host{number}@127.0.0.1" for number in range(SERVERS)]
         shared = {"cookie": secrets.token_hex(), "contact_nodes": hosts[:1], "discovery_dir": f"{directory}/discovery"}
         for name in hosts:
-            _start(stack, "our_host", name=name, data_dir=f"{directory}/{name}", **shared).wait_ready(PATIENCE_S)
+            _start(stack, "our_host", name=name, data_dir=f"{directory}/{name}", **shared).wait_ready(TIMEOUT_S)
         return _start(stack, "our_caller", hosts=hosts, name="web@127.0.0.1", data_dir=f"{directory}/web", **shared)
 
 

@@ -17,7 +17,7 @@ from barrel_p2p import Entity, GenServer, Node, client, method
 from benchmarks.support import event_loop
 from benchmarks.support.program import commands
 
-PATIENCE_S: Final = 120.0
+TIMEOUT_S: Final = 120.0
 POLL_S: Final = 0.02
 SUBMITTERS: Final = 50
 SHORTEST_DELAY_S: Final = 0.001
@@ -61,7 +61,7 @@ async def host(**options: Any) -> None:
 
 async def submitter(hosts: list[str], **options: Any) -> None:
     async def count() -> int:
-        return sum([await Progress.at(("progress", name), timeout=PATIENCE_S).count() for name in hosts])
+        return sum([await Progress.at(("progress", name), timeout=TIMEOUT_S).count() for name in hosts])
 
     async def run(submit: Callable[[int], Awaitable[None]], jobs: int) -> float:
         queue, goal = itertools.islice(numbers, jobs), await count() + jobs
@@ -79,12 +79,12 @@ async def submitter(hosts: list[str], **options: Any) -> None:
     numbers = itertools.count()
     async with client(**options) as node:
         works: dict[str, Callable[[int], Awaitable[None]]] = {
-            "job": lambda number: Job.ref(number, timeout=PATIENCE_S).submit(number, 0),
-            "delayed": lambda number: Job.ref(number, timeout=PATIENCE_S).submit(number, SHORTEST_DELAY_S),
-            "call": lambda number: Job.ref(number, timeout=PATIENCE_S).run_now(number),
+            "job": lambda number: Job.ref(number, timeout=TIMEOUT_S).submit(number, 0),
+            "delayed": lambda number: Job.ref(number, timeout=TIMEOUT_S).submit(number, SHORTEST_DELAY_S),
+            "call": lambda number: Job.ref(number, timeout=TIMEOUT_S).run_now(number),
             "function": lambda number: node.reminders.remind_after(("job", number), 0, number),
         }
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             while {node.entities.owner(Job, key) for key in range(200)} != set(hosts):  # noqa: ASYNC110
                 await asyncio.sleep(0.2)
         print("ready", flush=True)

@@ -18,7 +18,7 @@ from typing import Final
 from benchmarks.support.child import Child, Daemon, python
 from benchmarks.support.hosts import free_tcp_ports
 
-PATIENCE_S: Final = 180.0
+TIMEOUT_S: Final = 180.0
 #: The ways to run Celery's workers that a run tries: the pool, its size, and the number of such workers.
 WORKERS: Final = {
     "2 solo workers": ("solo", 1, 2),
@@ -37,7 +37,7 @@ class System:
     def sample(self, work: str, jobs: int, settle_s: float) -> dict[str, float]:
         """The CPU time includes what the programs tidy up within ``settle_s`` after the last result."""
         before = self._cpu_seconds()
-        (rate,) = self.submitter.ask(f"{work} {jobs}", PATIENCE_S)
+        (rate,) = self.submitter.ask(f"{work} {jobs}", TIMEOUT_S)
         time.sleep(settle_s)
         return {"rate": rate, "cpu_us": 1e6 * (self._cpu_seconds() - before) / jobs}
 
@@ -59,7 +59,7 @@ def start_ours(stack: ExitStack, directory: Path, hosts: int, build: Path | None
     def start(role: str, **options: object) -> Child:
         child = Child(role, python("jobs.ours", role, json.dumps(shared | options)), env=env)
         stack.callback(child.stop)
-        child.wait_ready(PATIENCE_S)
+        child.wait_ready(TIMEOUT_S)
         return child
 
     servers = [start("host", name=name, data_dir=f"{directory}/{name}") for name in names]
@@ -88,10 +88,10 @@ def start_celery(stack: ExitStack, directory: Path, workers: str, *, flushes: bo
     for worker in servers:
         stack.callback(_kill_with_pool, worker)
     for worker in servers:
-        worker.wait_for("[queues]", PATIENCE_S)  # the end of its banner
+        worker.wait_for("[queues]", TIMEOUT_S)  # the end of its banner
     submitter = Child("submitter", python("jobs.rival"), env=env)
     stack.callback(submitter.stop)
-    submitter.wait_ready(PATIENCE_S)
+    submitter.wait_ready(TIMEOUT_S)
     return System(submitter, [redis, *servers])
 
 

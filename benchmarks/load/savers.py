@@ -19,7 +19,7 @@ from benchmarks.support import event_loop
 
 STATE_BYTES: Final = 1000
 POOL_SIZE: Final = 10
-PATIENCE_S: Final = 60.0  # until the hosts must answer
+READY_TIMEOUT_S: Final = 60.0  # until the hosts must answer
 TIMEOUT_S: Final = 5.0  # of the rival under load, as that of our calls
 
 _NOISE: Final = os.urandom(2 * STATE_BYTES)  # so that no store gains by compression, or by skipping an equal state
@@ -92,7 +92,7 @@ class Caller:
         self._generator = Generator(
             lambda number: self._request(kind, key(number % keys if keys else number * nodes + place), state(number))
         )
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(READY_TIMEOUT_S):
             while not await self._generator.capacity(min(CALLERS) // nodes, 0.5) or self._generator.begun < (keys or 0):
                 pass
         return ()

@@ -36,7 +36,7 @@ class Sizes:
     stream_mib: int = 512
     batch: int = 100
     repeats: int = 2  # samples in one round, see ``repeated``
-    patience: float = 60.0  # seconds that one work may take; a slow machine needs a third
+    timeout: float = 60.0  # seconds that one work may take; a slow machine needs a third
 
     def part(self, share: float, share_big: float) -> Sizes:
         """What a slower system gets; of each work enough to be a sample."""
@@ -58,14 +58,14 @@ BETWEEN_HOSTS: Final = replace(FULL, repeats=3)
 QUICK: Final = replace(
     FULL,
     messages=30_000, rounds=500, calls_1=500, calls_50=3_000, big_messages=20, setups=10, repeats=1,
-    stream_mib=64, patience=20.0, medium_messages=1_000, published=10_000, stuck_ms=1_000,
+    stream_mib=64, timeout=20.0, medium_messages=1_000, published=10_000, stuck_ms=1_000,
 )  # fmt: skip
 
 # Only to see that the programs run: the figures say nothing.
 TINY: Final = replace(
     FULL,
     messages=2_000, rounds=50, calls_1=50, calls_50=500, big_messages=4, setups=2, repeats=1,
-    stream_mib=4, patience=60.0, medium_messages=50, published=500, stuck_ms=200,
+    stream_mib=4, timeout=60.0, medium_messages=50, published=500, stuck_ms=200,
 )  # fmt: skip
 
 SMALL_BYTES: Final = 64

@@ -16,7 +16,7 @@ from barrel_p2p import GenServer, method, via
 from benchmarks.payloads.rivals import GRPC_OPTIONS, HAS_GRPC
 from benchmarks.payloads.server import SERVER, new_node
 
-PATIENCE_S: Final = 120
+TIMEOUT_S: Final = 120
 POOL: Final = via("pool", "model")
 
 Call = Callable[[Any], Awaitable[Any]]
@@ -92,7 +92,7 @@ class Ours(System):
     async def connect(self, stack: AsyncExitStack, port: int, address: str) -> Call:
         node = await stack.enter_async_context(new_node("client@127.0.0.1", str(self.directory), address))
         await node.join(SERVER, (self.server_address, port))
-        return self._model().at(POOL, timeout=PATIENCE_S).run
+        return self._model().at(POOL, timeout=TIMEOUT_S).run
 
 
 class Grpc(System):

@@ -21,7 +21,7 @@ from typing import Any, Final
 import numpy
 
 from benchmarks.messages.certificates import write_certificates
-from benchmarks.payloads.array_systems import PATIENCE_S, SYSTEMS, WORKS, Call, value_of
+from benchmarks.payloads.array_systems import SYSTEMS, TIMEOUT_S, WORKS, Call, value_of
 from benchmarks.support import event_loop
 from benchmarks.support.child import Child, python
 from benchmarks.support.figures import summary
@@ -57,22 +57,22 @@ def _sample(network: Network, system: str, work: str, seconds: float) -> dict[st
         environment = {"OPENBLAS_NUM_THREADS": "1"}  # Its idle threads spin.
         server = Child("server", [*there.inside, *command], env=environment)
         programs.callback(server.stop)
-        (port,) = server.wait_ready(PATIENCE_S)
+        (port,) = server.wait_ready(TIMEOUT_S)
         caller = Child("caller", [*here.inside, *command, port, here.address], env=environment)
         programs.callback(caller.stop)
-        caller.wait_ready(PATIENCE_S)
+        caller.wait_ready(TIMEOUT_S)
 
         def cpu_ms() -> float:
-            caller.ask(f"call {seconds / 2}", PATIENCE_S)
+            caller.ask(f"call {seconds / 2}", TIMEOUT_S)
             began = server.cpu_seconds() + caller.cpu_seconds()
-            (calls,) = caller.ask(f"call {seconds}", PATIENCE_S)
+            (calls,) = caller.ask(f"call {seconds}", TIMEOUT_S)
             return 1000 * (server.cpu_seconds() + caller.cpu_seconds() - began) / calls
 
         cold_ms = cpu_ms()
         for child in (server, caller):
-            child.ask("warm", PATIENCE_S)
+            child.ask("warm", TIMEOUT_S)
         warm_ms = cpu_ms()
-        caller.ask("check", PATIENCE_S)  # It comes last, because it frees large buffers.
+        caller.ask("check", TIMEOUT_S)  # It comes last, because it frees large buffers.
         return {"array_ms": cold_ms, "warm_array_ms": warm_ms}
 
 

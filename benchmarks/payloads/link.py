@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from benchmarks.payloads import rivals
 from benchmarks.payloads.data import PAYLOADS
-from benchmarks.payloads.otp import PATIENCE_S
+from benchmarks.payloads.otp import TIMEOUT_S
 from benchmarks.payloads.server import SERVER, Server, new_node
 from benchmarks.support import event_loop
 from benchmarks.support.child import Child, python
@@ -37,14 +37,14 @@ def measure(figures: dict[str, Any], scale: float, rounds: int) -> None:
             subprocess.run([*host.inside, *SHAPER], check=True)
         server = Child("server", [*there.inside, *python("payloads.server", directory, there.address)])
         programs.callback(server.stop)
-        ports = server.wait_ready(PATIENCE_S)
+        ports = server.wait_ready(TIMEOUT_S)
         command = python("payloads.link", directory, here.address, there.address, *ports)
         caller = Child("caller", [*here.inside, *command])
         programs.callback(caller.stop)
-        caller.wait_ready(PATIENCE_S)
+        caller.wait_ready(TIMEOUT_S)
         for payload in ORDERS:
             title = f"{len(PAYLOADS[payload].items(scale)):,} {payload}"
-            _warm_up, *samples = (caller.ask(f"{scale} {payload}", PATIENCE_S) for _ in range(1 + rounds))
+            _warm_up, *samples = (caller.ask(f"{scale} {payload}", TIMEOUT_S) for _ in range(1 + rounds))
             for system, times_ms in zip(("ours", "grpc"), zip(*samples, strict=True), strict=False):
                 figures["rows"].append(
                     {"figure": "link_ms", "work": title, "system": system, **summary(list(times_ms))}
@@ -64,7 +64,7 @@ async def obey(directory: str, address: str, server_address: str, port: str, grp
     """Answer each line ``SCALE PAYLOAD`` with our time, and that of gRPC if it is installed."""
     async with new_node("client@127.0.0.1", directory, address) as node, AsyncExitStack() as stack:
         await node.join(SERVER, (server_address, int(port)))
-        server = Server.at(("plain", SERVER), timeout=PATIENCE_S)
+        server = Server.at(("plain", SERVER), timeout=TIMEOUT_S)
         if rivals.HAS_GRPC:
             import grpc
 

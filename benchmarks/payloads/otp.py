@@ -11,7 +11,7 @@ from barrel_p2p.term.codec import encode
 from benchmarks.messages.systems.otp import Otp
 
 OTP: Final = Otp("otp_tls", tls=True)
-PATIENCE_S: Final = 120.0
+TIMEOUT_S: Final = 120.0
 
 
 class Erlang:
@@ -24,11 +24,11 @@ class Erlang:
 
     def _load(self, payload: Any) -> None:
         self._file.write_bytes(encode(payload))
-        self._pair.ask("load", PATIENCE_S)
+        self._pair.ask("load", TIMEOUT_S)
 
     async def cpu_s(self, work: str, payload: Any, callers: int, count: int) -> float:
         """The CPU time of both nodes for one call. ``work`` is a command of ``bench_peer.erl``."""
         self._load(payload)
         before = self._pair.cpu_seconds()
-        self._pair.ask(f"{work} {callers} {count}", PATIENCE_S)
+        self._pair.ask(f"{work} {callers} {count}", TIMEOUT_S)
         return (self._pair.cpu_seconds() - before) / (callers * count)

@@ -39,7 +39,7 @@ from barrel_p2p import Node, global_, receive, spawn, stop, via
 from benchmarks import page
 from benchmarks.payloads import arrays, link, rivals
 from benchmarks.payloads.data import PAYLOADS
-from benchmarks.payloads.otp import OTP, PATIENCE_S, Erlang
+from benchmarks.payloads.otp import OTP, TIMEOUT_S, Erlang
 from benchmarks.payloads.server import SERVER, Local, Saver, Server, StallWatch, new_node
 from benchmarks.support import event_loop
 from benchmarks.support.child import Child, python
@@ -65,12 +65,12 @@ class Bench:
         self._child = child
         self._grpc = grpc
         self._erlang = erlang
-        self._server = Server.at(("plain", SERVER), timeout=PATIENCE_S)
+        self._server = Server.at(("plain", SERVER), timeout=TIMEOUT_S)
         self._handles = {
-            "a pool": Server.at(via("pool", "pool"), timeout=PATIENCE_S),
-            "a bounded mailbox": Server.at(("bounded", SERVER), timeout=PATIENCE_S),
-            "an entity on the same node": Local.ref("key", timeout=PATIENCE_S),
-            "an entity that saves": Saver.ref("key", timeout=PATIENCE_S),
+            "a pool": Server.at(via("pool", "pool"), timeout=TIMEOUT_S),
+            "a bounded mailbox": Server.at(("bounded", SERVER), timeout=TIMEOUT_S),
+            "an entity on the same node": Local.ref("key", timeout=TIMEOUT_S),
+            "an entity that saves": Saver.ref("key", timeout=TIMEOUT_S),
         }
         self._functions = {"rpc": self._rpc, "publish/subscribe": self._publish}
 
@@ -126,11 +126,11 @@ class Bench:
         return calls
 
     def _rpc(self, function: str, *arguments: Any) -> Awaitable[Any]:
-        return self._node.rpc(SERVER, "bench", function, arguments, timeout=PATIENCE_S)
+        return self._node.rpc(SERVER, "bench", function, arguments, timeout=TIMEOUT_S)
 
     async def _publish(self, function: str, *arguments: Any) -> Any:
         await self._node.pubsub.publish("requests", (function, arguments))
-        return await receive(timeout=PATIENCE_S)
+        return await receive(timeout=TIMEOUT_S)
 
     async def _watch(self, call: Call, items: list[Any]) -> dict[str, float]:
         await self._server.start_watch()
@@ -215,7 +215,7 @@ async def measure(options: argparse.Namespace, programs: ExitStack, figures: dic
     directory = programs.enter_context(tempfile.TemporaryDirectory())
     child = Child("server", python("payloads.server", directory))
     programs.callback(child.stop)
-    port, grpc_port = map(int, child.wait_ready(PATIENCE_S))
+    port, grpc_port = map(int, child.wait_ready(TIMEOUT_S))
     erlang = channel = None
     if (why := OTP.missing()) is None:
         erlang = Erlang(programs, Path(directory))

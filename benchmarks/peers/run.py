@@ -31,7 +31,7 @@ from benchmarks.support.figures import summary
 from benchmarks.support.hosts import Host, switched
 from benchmarks.support.publishing import Record, has_defaults, our_version
 
-PATIENCE_S: Final = 120.0
+TIMEOUT_S: Final = 120.0
 SETTLE_S: Final = 3.0  # so that the last pair has exchanged heartbeats before its failure
 FAILURE_INTERVAL_S: Final = 0.1  # so that no report waits for the CPU behind another failure
 
@@ -44,9 +44,9 @@ class Site:
     def start_pair(self, stack: ExitStack, system: str) -> tuple[Child, Child]:
         """Return the server and its client."""
         server = self._start(stack, system)
-        (address,) = server.wait_ready(PATIENCE_S)
+        (address,) = server.wait_ready(TIMEOUT_S)
         client = self._start(stack, system, address)
-        client.wait_ready(PATIENCE_S)
+        client.wait_ready(TIMEOUT_S)
         return server, client
 
     def _start(self, stack: ExitStack, system: str, *arguments: str) -> Child:
@@ -72,7 +72,7 @@ def measure_speed(site: Site, systems: list[str], rounds: int, seconds: float) -
     for _, system in itertools.product(range(rounds), systems):
         with ExitStack() as stack:
             _, client = site.start_pair(stack, system)
-            figures = client.ask(f"measure {seconds}", PATIENCE_S)
+            figures = client.ask(f"measure {seconds}", TIMEOUT_S)
         for work, figure in zip(ROWS, figures, strict=True):
             samples[work, system].append(figure)
     return [{"work": work, "system": system, **summary(values)} for (work, system), values in samples.items()]
@@ -88,7 +88,7 @@ def measure_detection(site: Site, systems: list[str], rounds: int, limit_s: floa
         time.sleep(SETTLE_S)
         failure_times = [_fail(trial) for trial in trials]
         for trial, failed_at in zip(trials, failure_times, strict=True):
-            times = trial.client.ask(f"reports {failed_at + limit_s}", limit_s + PATIENCE_S)
+            times = trial.client.ask(f"reports {failed_at + limit_s}", limit_s + TIMEOUT_S)
             for report, reported_at in zip(SYSTEMS[trial.system].reports, times, strict=True):
                 if reported_at < failed_at:
                     raise RuntimeError(f"{trial.system} reported {report!r} too early; try again on an idle machine")
@@ -98,7 +98,7 @@ def measure_detection(site: Site, systems: list[str], rounds: int, limit_s: floa
 
 def _fail(trial: Trial) -> float:
     """Return the time of the failure."""
-    trial.client.ask("watch", PATIENCE_S)
+    trial.client.ask("watch", TIMEOUT_S)
     time.sleep(FAILURE_INTERVAL_S)
     failed_at = time.monotonic()
     os.kill(trial.server.pid, FAILURES[trial.failure])

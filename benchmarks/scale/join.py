@@ -32,8 +32,8 @@ from benchmarks.support.program import commands
 from benchmarks.support.publishing import Record
 
 CONTACT: Final = "n0@127.0.0.1"
-PATIENCE_S: Final = 120.0
-LOOK_S: Final = 0.1
+TIMEOUT_S: Final = 120.0
+POLL_INTERVAL_S: Final = 0.1
 
 
 class Crowd:
@@ -42,12 +42,12 @@ class Crowd:
     def __init__(self, nodes: list[Node]) -> None:
         self._nodes = nodes
         self._stall = 0.0
-        self._look(time.monotonic())
+        self._poll(time.monotonic())
 
-    def _look(self, due: float) -> None:
+    def _poll(self, due: float) -> None:
         now = time.monotonic()
         self._stall = max(self._stall, now - due)
-        asyncio.get_running_loop().call_later(LOOK_S, self._look, now + LOOK_S)
+        asyncio.get_running_loop().call_later(POLL_INTERVAL_S, self._poll, now + POLL_INTERVAL_S)
 
     async def join(self) -> float:
         """Return how many nodes got in."""
@@ -100,13 +100,13 @@ async def serve(directory: str, lease_ms: int, numbers: list[str]) -> None:
 
 def ask(children: list[Child], command: str) -> list[float]:
     with ThreadPoolExecutor(len(children)) as pool:
-        return list(pool.map(lambda child: child.ask(command, PATIENCE_S)[0], children))
+        return list(pool.map(lambda child: child.ask(command, TIMEOUT_S)[0], children))
 
 
 def measure(children: list[Child], count: int, how: str) -> dict[str, Any]:
     """Print the report, and return its figures. The first child is the contact."""
     for child in children:
-        child.wait_ready(PATIENCE_S)
+        child.wait_ready(TIMEOUT_S)
     began, before = time.monotonic(), [child.cpu_seconds() for child in children]
 
     def report(what: str) -> dict[str, Any]:
@@ -126,8 +126,8 @@ def measure(children: list[Child], count: int, how: str) -> dict[str, Any]:
     rows[how] |= {"refused": refused, "ignored": ignored}
     if joined < count or how == "connect":
         return {"complete": joined == count, "rows": rows}
-    while (known := min(ask(children, "known"))) <= count and time.monotonic() - began < PATIENCE_S:
-        time.sleep(LOOK_S)
+    while (known := min(ask(children, "known"))) <= count and time.monotonic() - began < TIMEOUT_S:
+        time.sleep(POLL_INTERVAL_S)
     rows["known"] = {"nodes": known, **report(f"each node knows at least {known:.0f} of {count + 1} members")}
     return {"complete": known > count, "rows": rows}
 

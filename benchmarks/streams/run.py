@@ -31,7 +31,7 @@ from benchmarks.support.figures import summary
 from benchmarks.support.hosts import LOOPBACK, Host, switched
 from benchmarks.support.publishing import LOCAL, Record, has_defaults, our_version
 
-PATIENCE_S: Final = 120.0
+TIMEOUT_S: Final = 120.0
 
 
 class Systems:
@@ -58,12 +58,12 @@ class Systems:
         for system in ("crowded", "empty"):
             self._idle_servers[system], where = self._start("idle_server", far, system)
             self.clients[system], _ = self._start("idle_client", near, *where)
-        self.clients["crowded"].ask(f"open {idle_streams}", PATIENCE_S)
+        self.clients["crowded"].ask(f"open {idle_streams}", TIMEOUT_S)
 
     def sample(self, system: str, work: str, seconds: float) -> float:
         if work == "memory_mb":
             return _resident_mb(self.clients[system]) + _resident_mb(self._idle_servers[system])
-        return self.clients[system].ask(f"{work} {seconds}", PATIENCE_S)[0]
+        return self.clients[system].ask(f"{work} {seconds}", TIMEOUT_S)[0]
 
     def _start(self, role: str, host: Host, *where: str) -> tuple[Child, list[str]]:
         command = python("streams.program", role, str(self._directory), host.address, *where)

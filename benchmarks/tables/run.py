@@ -32,7 +32,7 @@ from benchmarks.support.publishing import Record, has_defaults, our_version
 from benchmarks.tables import systems
 from benchmarks.tables.peer import READS
 
-PATIENCE_S: Final = 300.0
+TIMEOUT_S: Final = 300.0
 SETTLE_S: Final = 1.5  # until the new nodes have exchanged their tables
 LONE_WRITES: Final = 100  # the share of ``--count`` is one in so many
 
@@ -145,7 +145,7 @@ def _ask(nodes: Sequence[Child], command: str) -> None:
 def _ask_each(commands: Mapping[Child, str]) -> list[float]:
     """The nodes work at the same time."""
     with ThreadPoolExecutor(len(commands)) as threads:
-        return list(threads.map(lambda node: node.ask(commands[node], PATIENCE_S)[0], commands))
+        return list(threads.map(lambda node: node.ask(commands[node], TIMEOUT_S)[0], commands))
 
 
 @contextmanager

@@ -33,7 +33,7 @@ WITHOUT_GIL: Final = Path(
     subprocess.check_output([Path(__file__).parents[2] / ".ci/newest", "path"], text=True).strip()
 )
 SOURCE: Final = Path(barrel_p2p.__file__).parents[1]  # it has the extension for each of them
-PATIENCE_S: Final = 120.0
+TIMEOUT_S: Final = 120.0
 WARM_UP_FRACTION: Final = 0.1
 
 
@@ -45,9 +45,9 @@ class Pair:
         self._interpreter = interpreter
         directory = stack.enter_context(tempfile.TemporaryDirectory())
         self._server = self._start(stack, "server", directory)
-        self.versions: dict[str, str] = json.loads(" ".join(self._server.wait_ready(PATIENCE_S)))
+        self.versions: dict[str, str] = json.loads(" ".join(self._server.wait_ready(TIMEOUT_S)))
         self._client = self._start(stack, "client", directory)
-        self._client.wait_ready(PATIENCE_S)
+        self._client.wait_ready(TIMEOUT_S)
 
     def measure(self, seconds: float) -> dict[str, float]:
         self._check_gil()
@@ -68,7 +68,7 @@ class Pair:
 
     def _check_gil(self) -> None:
         for program in (self._server, self._client):
-            (has_gil,) = program.ask("gil", PATIENCE_S)
+            (has_gil,) = program.ask("gil", TIMEOUT_S)
             if bool(has_gil) != self._side.has_gil:
                 state = "on" if has_gil else "off"
                 advice = "Check that interpreter, its extensions and the variable PYTHON_GIL."
@@ -77,16 +77,16 @@ class Pair:
     def _cpu_us_per_call(self, name: str, seconds: float) -> float:
         self._warm_up(f"calls {name}", seconds)
         before = self._cpu_seconds()
-        (count,) = self._client.ask(f"calls {name} {seconds}", PATIENCE_S)
+        (count,) = self._client.ask(f"calls {name} {seconds}", TIMEOUT_S)
         return (self._cpu_seconds() - before) / count * 1e6
 
     def _run_jobs(self, job: str, seconds: float) -> list[float]:
         command = f"jobs {job} {self._side.runner}"
         self._warm_up(command, seconds)
-        return self._client.ask(f"{command} {seconds}", PATIENCE_S)
+        return self._client.ask(f"{command} {seconds}", TIMEOUT_S)
 
     def _warm_up(self, command: str, seconds: float) -> None:
-        self._client.ask(f"{command} {seconds * WARM_UP_FRACTION}", PATIENCE_S)
+        self._client.ask(f"{command} {seconds * WARM_UP_FRACTION}", TIMEOUT_S)
 
     def _cpu_seconds(self) -> float:
         return self._server.cpu_seconds() + self._client.cpu_seconds()

@@ -25,7 +25,7 @@ from benchmarks.widths import report
 from benchmarks.widths.program import GROUPS
 
 ROOT: Final = Path(__file__).resolve().parents[2]
-PATIENCE_S: Final = 120.0  # for one group at one size
+TIMEOUT_S: Final = 120.0  # for one group at one size
 
 
 class Run:
@@ -53,9 +53,9 @@ class Run:
             pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
             child = subprocess.Popen(command, cwd=folder, env=environment, text=True, start_new_session=True, **pipes)
             try:
-                output, errors = child.communicate(timeout=PATIENCE_S)
+                output, errors = child.communicate(timeout=TIMEOUT_S)
             except subprocess.TimeoutExpired:
-                output, errors = "", f"no end within {PATIENCE_S:g} s"
+                output, errors = "", f"no end within {TIMEOUT_S:g} s"
             finally:
                 with suppress(ProcessLookupError):  # the child, and the servers that it has started
                     os.killpg(child.pid, signal.SIGKILL)

@@ -57,7 +57,7 @@ class Member:
         self.life = f"{self.name}#{self._starts:02}"
         words = [*self._switch.hosts[self._number].inside, sys.executable, WORKER, self.life, self._load]
         log = self._directory / f"{self.life}.log"
-        self.command = Command(self.life, words, log=log, patience=ANSWER, cwd=self._directory)
+        self.command = Command(self.life, words, log=log, timeout=ANSWER, cwd=self._directory)
         await asyncio.to_thread(self.command.await_start)
 
     async def report(self) -> dict[str, Any]:

@@ -33,7 +33,7 @@ NODES: Final = 4
 ROUNDS: Final = 5
 LASTS: Final = 8.0  # seconds: longer than the tick time of the nodes, so that every fault can be noticed
 LOSS: Final = 0.2  # of the packets
-LOOK: Final = 0.05  # seconds between two looks whether all nodes agree
+POLL_INTERVAL_S: Final = 0.05  # seconds between two polls whether all nodes agree
 REST: Final = 1.0  # seconds between two faults
 PAUSE: Final = 0.5  # seconds without a message that count as an interruption; there are twenty messages a second
 NO_JOURNALS: Final = Path("/nonexistent")  # the state is in the reports
@@ -88,7 +88,7 @@ class Timing(Run):
                 history = History(NO_JOURNALS, names, dict(zip(names, reports, strict=True)))
                 if not any(text for check in SAME_STATE for text in check(history)):
                     return now
-                await asyncio.sleep(LOOK)
+                await asyncio.sleep(POLL_INTERVAL_S)
 
 
 def noticed(trial: Trial, events: dict[str, list[dict[str, Any]]]) -> float | None:

@@ -34,7 +34,7 @@ def small_views(monkeypatch: pytest.MonkeyPatch) -> None:
 def quick_release(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let nodes agree to close unused channels at once, instead of after two seconds."""
     monkeypatch.setattr(idle_channels, "RELEASE_SECONDS", 0.0)
-    monkeypatch.setattr(idle_close, "PATIENCE", 0.5)
+    monkeypatch.setattr(idle_close, "REPLY_TIMEOUT", 0.5)
 
 
 @async_fixture

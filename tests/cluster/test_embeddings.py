@@ -34,7 +34,7 @@ class Service:
     def start(self, name, *words, **environ):
         environ = os.environ | environ | {"PYTHONPATH": str(EXAMPLE)}
         log = self.directory / f"{name}.log"
-        program = Command(name, [sys.executable, *words], log=log, patience=200, cwd=self.directory, env=environ)
+        program = Command(name, [sys.executable, *words], log=log, timeout=200, cwd=self.directory, env=environ)
         self.stack.enter_context(program)
         self.stack.callback(program.terminate)
         return program

@@ -60,7 +60,7 @@ async def test_a_day_runs_in_order(caplog):
 
 @pytest.mark.slow
 async def test_time_goes_on_beside_a_handler_that_hangs_or_fails(monkeypatch, caplog):
-    monkeypatch.setattr(calendar, "PATIENCE_S", 1.0)
+    monkeypatch.setattr(calendar, "BUSY_TIMEOUT_S", 1.0)
     runs = []
 
     class Job(Entity):

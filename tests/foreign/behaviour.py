@@ -30,7 +30,7 @@ class Behaviour:
     """
     holds: dict[str, asyncio.Event] = field(default_factory=dict)  # messages of the handshake that wait for an event
     gc_min_age: float = 300.0  # channels to nodes that are no neighbours end at this age, if they have no byte stream
-    gc_sweep: float = 60.0  # between two looks for such channels
+    gc_sweep: float = 60.0  # between two polls for such channels
     streams_after: float = 0.3  # byte streams are refused until a connection has this age
     member_ttl: float = 6.0  # after its last heartbeat, a node owns keys for so long
     read_delay: float = 0.0  # before each handshake read, which takes all that came meanwhile as one message

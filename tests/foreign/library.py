@@ -49,7 +49,7 @@ REGISTRY = Atom("barrel_p2p_registry_replica")
 GROUPS = Atom("barrel_p2p_groups")  # Only Python nodes have this replica.
 REPLICA = Atom("$barrel_p2p_replica")
 HEARTBEAT: Final = 2.0
-SCAN: Final = 0.2  # seconds between two looks for due reminders
+SCAN: Final = 0.2  # seconds between two polls for due reminders
 
 
 class Taken:

@@ -5,7 +5,7 @@ Its awkward habits:
 - A leader counts until somebody removes it, however dead it is, unless its node was a neighbour.
 - A node that sends heartbeats owns keys, and fires their reminders to its own processes.
 - A node takes back the candidates of its former run from other nodes.
-- The lease of every node has the same length, and no goodbye ends it.
+- The lease of every node has the same length, and no stop notice ends it.
 """
 
 from __future__ import annotations

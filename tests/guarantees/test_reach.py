@@ -74,7 +74,7 @@ class Layout:
         words += ["--factory", "--workers", str(workers), "--timeout-worker-healthcheck", "120"]
         variables = os.environ | {"NODE": json.dumps(options), "PYTHONPATH": str(ROOT / "tests")}
         log = directory / f"uvicorn-{self.starts}.log"
-        server = Command("uvicorn", words, log=log, patience=120, cwd=directory, env=variables, start_new_session=True)
+        server = Command("uvicorn", words, log=log, timeout=120, cwd=directory, env=variables, start_new_session=True)
         self.stack.enter_context(server)
         self.stack.callback(kill_group, server)
         return server
@@ -184,7 +184,7 @@ async def test_the_commands_reach_the_cluster_through_its_one_contact(site):
     assert "knows no living node of that name" in report
     assert f"because {contact.name} listens there" in report
 
-    with Command("dashboard", [*barrel, "dashboard", contact.name, "--no-browser"], patience=100, **how) as dashboard:
+    with Command("dashboard", [*barrel, "dashboard", contact.name, "--no-browser"], timeout=100, **how) as dashboard:
         [link] = re.findall(r"http://\S+", await asyncio.to_thread(dashboard.line))
         page = await run(*inside, sys.executable, "-c", GET, link)
         assert all(name in page for name in names)

@@ -49,7 +49,7 @@ class Command:
 
     Args:
         log: The file for its standard error. Each failure shows the end of it.
-        patience: The seconds that it has for a line and for its stop.
+        timeout: The seconds that it has for a line and for its stop.
         options: Those of ``subprocess.Popen``.
     """
 
@@ -59,12 +59,12 @@ class Command:
         words: Sequence[str | Path],
         *,
         log: Path | None = None,
-        patience: float | None = None,
+        timeout: float | None = None,
         **options: Any,
     ) -> None:
         self.name = name
         self.log = log
-        self._patience = patience
+        self._timeout = timeout
         self._unread = b""
         with log.open("w") if log else nullcontext(options.pop("stderr", None)) as errors:
             self.process = subprocess.Popen(
@@ -91,7 +91,7 @@ class Command:
     def line(self, work: str = "its answer") -> str:
         output = self.process.stdout
         while b"\n" not in self._unread:
-            if self._patience and not select.select([output], [], [], self._patience)[0]:
+            if self._timeout and not select.select([output], [], [], self._timeout)[0]:
                 raise self.failure(f"hangs in {work}")
             if not (data := output.read1()):
                 raise self.failure(f"has ended in {work}")
@@ -120,7 +120,7 @@ class Command:
 
     def _await_success(self) -> None:
         try:
-            status = self.process.wait(self._patience)
+            status = self.process.wait(self._timeout)
         except subprocess.TimeoutExpired:
             raise self.failure("hangs in its stop") from None
         if status:

@@ -95,7 +95,7 @@ async def test_a_node_that_wakes_leaves_erlang_no_leader_or_service_of_a_node_th
     sleeper.signal(signal.SIGSTOP)
     await alice.stop()
     await until(lambda: erl.library.neighbours == [sleeper.name])
-    erl.library.repeat_copies(sleeper.name)  # The sleeper would send them as it wakes, before it reads the goodbye.
+    erl.library.repeat_copies(sleeper.name)  # The sleeper would send them as it wakes, before it reads the stop notice.
     assert erl.library.services() == [("db", alice.name)]
     sleeper.signal(signal.SIGCONT)
     await until(lambda: not erl.library.services() and erl.library.work.leader("job") is None)

@@ -29,7 +29,7 @@ from harness.os_process import Command
 pytestmark = pytest.mark.newest_erlang
 
 PYTHON = Atom("python@127.0.0.1")
-PATIENCE = 20.0  # seconds for one answer of a node on a busy machine
+TIMEOUT = 20.0  # seconds for one answer of a node on a busy machine
 
 
 def erlang_node(epmd: Epmd, alive: str, then: str = "ok") -> Command:
@@ -58,7 +58,7 @@ def drive(
 ) -> tuple[list[PeerNamed | Connected | Failed], HandshakeDialer | HandshakeAcceptor]:
     """Move bytes until the handshake ends; answers ``ok`` to a name."""
     seen: list[PeerNamed | Connected | Failed] = []
-    tcp.settimeout(PATIENCE)
+    tcp.settimeout(TIMEOUT)
     while not seen or isinstance(seen[-1], PeerNamed):
         for message in machine.data_to_send():
             tcp.sendall(message)
@@ -137,7 +137,7 @@ def test_we_notice_that_another_node_answers(erlang: Erlang) -> None:
 def test_erlang_dials_us(epmd: Epmd, cookie: str) -> None:
     with ExitStack() as stack:
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-        listener.settimeout(PATIENCE)
+        listener.settimeout(TIMEOUT)
         stack.enter_context(epmd.register("python", listener.getsockname()[1]))
         then = f"io:format(\"~p~n\", [net_kernel:connect_node('{PYTHON}')])"
         node = stack.enter_context(erlang_node(epmd, "caller", then))

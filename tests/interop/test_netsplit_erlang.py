@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 
 #: What a side must hear of the death of the connection, and how often.
 BROKEN = sorted(["nodedown", "EXIT noconnection", "worker EXIT noconnection", *["DOWN noconnection"] * 3])
-PATIENCE = 30.0  # seconds; with the default tick time, a node would notice a split only later
+TIMEOUT = 30.0  # seconds; with the default tick time, a node would notice a split only later
 
 
 class Side(Protocol):
@@ -287,7 +287,7 @@ def test_both_sides_hear_of_a_split_once_and_find_each_other_after_it(
     cut_at = time.monotonic()
     pair.shout(10)  # into the void
     passed = time.monotonic() - cut_at
-    for events in pair.hear(PATIENCE, len(BROKEN)):
+    for events in pair.hear(TIMEOUT, len(BROKEN)):
         assert sorted(text for _, text in events) == BROKEN
         for after, _ in events:
             assert passed + after > 0.75 * pair.tick - 1
@@ -311,7 +311,7 @@ def test_a_wire_that_is_cut_one_way_is_cut(
     pair.connect(pair.sides[0])
     pair.watch()
     wire.cut(getattr(wire, mute))
-    assert pair.heard(PATIENCE, len(BROKEN)) == [BROKEN, BROKEN]
+    assert pair.heard(TIMEOUT, len(BROKEN)) == [BROKEN, BROKEN]
     wire.heal()
     pair.connect(pair.sides[1])
     pair.shout(100)

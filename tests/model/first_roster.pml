@@ -1,11 +1,11 @@
-/* The first roster (storage/embedded/founding.py, roster/met.py): a partition of a new cluster leaves one history.
+/* The first roster (storage/embedded/bootstrap.py, roster/met.py): a partition of a new cluster leaves one history.
  *
  * N hosts have all met, and none has a roster. Any link may be cut at any time, and the host at either end may then
- * stop counting the other one as living. A host founds a roster if a majority has answered it, and no living host is
- * known to have a roster. Both may be outdated. Other hosts take the roster over unless they have one. The founder
+ * stop counting the other one as living. A host bootstraps a roster if a majority has answered it, and no living host
+ * is known to have a roster. Both may be outdated. Other hosts take the roster over unless they have one. The creator
  * saves only after a majority has told it that they have its roster.
  *
- * founding.pml covers the time after the first save. Left out: hosts that have not met, restarts, links that heal, the
+ * bootstrap.pml covers the time after the first save. Left out: hosts that have not met, restarts, links that heal, the
  * turn by name, which only makes a second roster rare, and the meeting of two rosters, see internals/roster.md.
  *
  * Faults: FORGETS_LOST, NO_CONFIRMATION, HALF_IS_ENOUGH (with N=2). NEVER_SAVES asserts that no run gets as far as a
@@ -21,13 +21,13 @@
 #define has(set, node) ((set) & bit_of(node))
 #define size(set) (((set) & 1) + ((set) >> 1 & 1) + ((set) >> 2 & 1))
 
-byte roster[N] = NONE;  /* the founder of the roster that a host has */
-byte saver = NONE;      /* the founder of the roster under which a state is saved */
+byte roster[N] = NONE;  /* the creator of the roster that a host has */
+byte saver = NONE;      /* the creator of the roster under which a state is saved */
 
 /* Sets of hosts, as bits. */
 byte lost[N];      /* a host hears nothing from these any more */
 byte answered[N];  /* they have told a host that they have no roster */
-byte informed[N];  /* they have told a founder that they have its roster */
+byte informed[N];  /* they have told a creator that they have its roster */
 
 #define me _pid
 

@@ -16,7 +16,7 @@
  *   FEARS_OWN       the claim's own promise makes it stale
  *   FEARS_FLOOR     a new floor makes it stale
  *   FEARS_FAILED    a read that shows the promise of a failed renewal makes it stale
- *   IMPATIENT       the refusal of a minority ends a round
+ *   MINORITY_ENDS   the refusal of a minority ends a round
  *   SHARES_EPOCH    a promise that may be its own counts as a grant
  *   TRUSTS_FAILED   it goes above a promise that may be that of a failed renewal
  *   NO_READ         it asks for a promise without reading first
@@ -87,7 +87,7 @@ inline append(epoch, state) {
 #define shows_rival (is_unexplained || is_warned)
 #endif
 
-#ifdef IMPATIENT
+#ifdef MINORITY_ENDS
 #define is_refused (refused != 0)
 #else
 #define is_refused is_majority(refused)

@@ -8,7 +8,7 @@
  * stop is a crash that the process reports itself. It is
  * assumed that a machine reports the end of a process only if it has ended; NOT_ENDED shows that the rule needs that.
  *
- * Faults: NOT_ENDED, IGNORES_KNOWS_YOU, KEEPS_LOST, TALKS_WHILE_FOUNDING, IGNORES_THEIR_ROSTER, TRUSTS_FAILED_WRITE.
+ * Faults: NOT_ENDED, IGNORES_KNOWS_YOU, KEEPS_LOST, TALKS_WHILE_BOOTSTRAPPING, IGNORES_THEIR_ROSTER, TRUSTS_FAILED_WRITE.
  */
 
 mtype = { shared, own, theirs };
@@ -17,7 +17,7 @@ typedef Host {
     mtype disk = shared;
     mtype roster = shared;
     bool is_up = true;
-    bool is_founding;
+    bool is_bootstrapping;
     bool doubts_disk;    /* the write of a new roster has failed */
     bool is_connected;
     bool has_heard;      /* on this connection */
@@ -75,10 +75,10 @@ inline serve() {
 #define was_shared (!me.has_own)
 #endif
 
-#ifdef TALKS_WHILE_FOUNDING
+#ifdef TALKS_WHILE_BOOTSTRAPPING
 #define may_talk true
 #else
-#define may_talk (!me.is_founding)
+#define may_talk (!me.is_bootstrapping)
 #endif
 
 #if defined(IGNORES_KNOWS_YOU)
@@ -98,17 +98,17 @@ active [2] proctype hosts() {
         hellos[1 - _pid] ! knows_you, me.roster == own
     }
     :: d_step { nempty(hellos[_pid]) -> hellos[_pid] ? me.knows_us, me.has_own; me.has_heard = true }
-    :: d_step { me.has_heard && me.has_own && me.roster == shared && !me.is_founding -> me.roster = theirs }
+    :: d_step { me.has_heard && me.has_own && me.roster == shared && !me.is_bootstrapping -> me.roster = theirs }
 
-    :: d_step { is_lost && has_ended && was_shared && me.roster == shared && !me.doubts_disk -> me.is_founding = true }
-    :: d_step { me.is_founding -> me.is_founding = false; me.disk = own; me.roster = own; serve() }
-    :: d_step { me.is_founding -> me.is_founding = false; me.doubts_disk = true }
-    :: d_step { me.is_up && !me.is_founding -> me.disk = me.roster; me.doubts_disk = false }
-    :: d_step { me.is_founding -> me.disk = own }  /* and the host doesn't know it yet */
+    :: d_step { is_lost && has_ended && was_shared && me.roster == shared && !me.doubts_disk -> me.is_bootstrapping = true }
+    :: d_step { me.is_bootstrapping -> me.is_bootstrapping = false; me.disk = own; me.roster = own; serve() }
+    :: d_step { me.is_bootstrapping -> me.is_bootstrapping = false; me.doubts_disk = true }
+    :: d_step { me.is_up && !me.is_bootstrapping -> me.disk = me.roster; me.doubts_disk = false }
+    :: d_step { me.is_bootstrapping -> me.disk = own }  /* and the host doesn't know it yet */
 
     :: d_step {  /* a crash */
         me.is_up ->
-        me.is_up = false; me.is_founding = false; me.doubts_disk = false; me.roster = theirs;
+        me.is_up = false; me.is_bootstrapping = false; me.doubts_disk = false; me.roster = theirs;
         other.other_ended = other.is_connected || other.knows_us;
         forget(); disconnect()
     }

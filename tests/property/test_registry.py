@@ -121,7 +121,7 @@ def look_up(seed: int, nodes: int = 30, silent: int = 0, lossy: int = 0) -> tupl
     owner = names[-1]
     pid = Pid(owner, 1, 0, 1)
     mute = set(rng.sample(names[1:-1], silent))
-    wire: list[tuple[Atom, Any]] = [(names[0], search.Sought(1, nth(seed, LABELS), sorted(graph[names[0]])))]
+    wire: list[tuple[Atom, Any]] = [(names[0], search.SearchStarted(1, nth(seed, LABELS), sorted(graph[names[0]])))]
     timers: dict[tuple[Atom, int], float] = {}
     found: list[Any] = []
     now, asks = 0.0, 0

@@ -35,7 +35,7 @@ pytestmark = pytest.mark.slow
 FLAGS = DEFAULT & ~Flags.PYTHON | Flags.DIST_HDR_ATOM_CACHE  # The peer announces nothing, as an Erlang node.
 MESSAGES = [b"tea", b"x" * 40_000, b"milk"]  # the second one takes three records
 STEPS = 7  # a peer writes at most twice for TLS, twice for the distribution, and once for each message
-PATIENCE = 60
+TIMEOUT = 60
 
 
 @dataclass(frozen=True)
@@ -205,11 +205,11 @@ async def test_damaged_bytes_cost_only_their_own_connection(
     @given(damages)
     @example(NO_DAMAGE)
     def check(damage: Damage) -> None:
-        asyncio.run_coroutine_threadsafe(asyncio.wait_for(scenario(damage), PATIENCE), loop).result()
+        asyncio.run_coroutine_threadsafe(asyncio.wait_for(scenario(damage), TIMEOUT), loop).result()
 
     async with (
         tcp_node(epmd, tmp_path, "friend@127.0.0.1", **ca.issue()) as friend,
-        tcp_node(epmd, tmp_path, setup_timeout_ms=2000 * PATIENCE, **ca.issue()) as node,
+        tcp_node(epmd, tmp_path, setup_timeout_ms=2000 * TIMEOUT, **ca.issue()) as node,
     ):
         register("sink", spawn(sink, node=node))
         assert await friend.ping(node.name)

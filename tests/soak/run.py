@@ -99,7 +99,7 @@ class Child:
 def collect(minutes: int, directory: str) -> dict[str, list[dict]]:
     def start(role: str) -> Command:
         words = [sys.executable, "-m", "soak.run", "--child", role, directory]
-        return stack.enter_context(Command(role, words, patience=60))
+        return stack.enter_context(Command(role, words, timeout=60))
 
     with ExitStack() as stack:
         children = {role: start(role) for role in (*HOSTS, CLIENTS)}

@@ -154,7 +154,7 @@ class Rival:
         return Pair(child, child)
 
 results = Results()
-run._together(["pingpong", "call_1"], [Rival()], replace(TINY, patience=0.5), results)
+run._together(["pingpong", "call_1"], [Rival()], replace(TINY, timeout=0.5), results)
 print(results.samples, len(results.failures))
 """
 

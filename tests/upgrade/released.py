@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from pathlib import Path
 
 from breaks import BREAKS
 from releases import COMMITS, ROOT, built
@@ -127,6 +128,12 @@ NEED_A_WARNING = ("simulation/atomic/test_atomic_rules.py::test_an_attribute_tha
 NEED_AN_ACCIDENT = ("simulation/pubsub/test_pubsub.py::test_many_subscribers_need_no_further_connections",)
 #: These helpers use the internals of a runtime's network and of a key's replies. So they must match today's code.
 HELPERS = ("tests/harness/process/processes.py", "tests/harness/storage/records.py")
+#: Private names that the release's tests use, and how today's code spells them: the file, the old text, the new text.
+RENAMED = (
+    ("tests/cluster/conftest.py", '"PATIENCE"', '"REPLY_TIMEOUT"'),
+    ("tests/harness/replication/past.py", "believe_past", "merge_past_rows"),
+    ("tests/simulation/membership/test_goodbyes.py", "farewell import", "stop_notices import SEARCH_S as"),
+)
 
 
 if __name__ == "__main__":
@@ -139,4 +146,7 @@ if __name__ == "__main__":
         shutil.copytree(built(COMMITS[-1]).tree, tree, dirs_exist_ok=True)
         for file in HELPERS:
             shutil.copy(ROOT / file, f"{tree}/{file}")
+        for file, old, new in RENAMED:
+            path = Path(tree, file)
+            path.write_text(path.read_text().replace(old, new))
         sys.exit(subprocess.call(command, cwd=tree, env=os.environ | {"XDG_DATA_HOME": f"{tree}/home"}))

@@ -38,7 +38,7 @@ class Program(Command):
         if options["cookie"] is None:
             del options["cookie"]
         words = [*inside, release.python, SCRIPTS / file, json.dumps(options)]
-        super().__init__(name, words, log=log, patience=PATIENCE, cwd=directory)
+        super().__init__(name, words, log=log, timeout=PATIENCE, cwd=directory)
         self.await_start()
 
     def __repr__(self) -> str:

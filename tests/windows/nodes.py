@@ -21,7 +21,7 @@ from harness.paths import ROOT
 from windows import program
 
 WINDOWS = "windows@127.0.0.1"
-PATIENCE = 60.0  # seconds; Wine is slow on a busy machine
+TIMEOUT = 60.0  # seconds; Wine is slow on a busy machine
 
 
 def addresses(*names: str) -> dict[str, dict[str, Any]]:
@@ -55,4 +55,4 @@ async def windows_node(directory: Path, **options: Any) -> AsyncIterator[None]:
 
 async def ask(node: Node, function: str, *args: Any) -> Any:
     """Call a function of ``program.py``."""
-    return await node.rpc(WINDOWS, "program", function, list(args), timeout=PATIENCE)
+    return await node.rpc(WINDOWS, "program", function, list(args), timeout=TIMEOUT)

@@ -8,7 +8,7 @@ import pytest
 
 from barrel_p2p import Atom, receive
 from harness.waiting import until
-from windows.nodes import PATIENCE, WINDOWS, addresses, ask, windows_node
+from windows.nodes import TIMEOUT, WINDOWS, addresses, ask, windows_node
 
 LONG = random.Random(1).randbytes(3 << 20)
 TERMS = [2**31, -(2**63), 2**70, 0.1, "Grüße\r\n", {Atom("key"): (b"\x1a\n", None)}]  # C's long has 32 bits there
@@ -30,15 +30,15 @@ async def test_calls_and_maps_work_until_the_windows_node_is_killed(cluster, tmp
     async with windows_node(tmp_path, contact_nodes=contacts, **options["windows"]):
         if dialer == "linux":
             await linux.join(WINDOWS)
-        await until(lambda: WINDOWS in linux.members(), PATIENCE)
+        await until(lambda: WINDOWS in linux.members(), TIMEOUT)
         assert await ask(linux, "echo", TERMS) == ("win32", TERMS)
         assert await ask(linux, "echo", LONG) == ("win32", LONG)
         prices = linux.maps.open("prices")
         prices["tea"] = 3
-        await until(lambda: ask(linux, "copy_price", "tea", "mate"), PATIENCE)
-        await until(lambda: prices.get("mate") == 3, PATIENCE)
+        await until(lambda: ask(linux, "copy_price", "tea", "mate"), TIMEOUT)
+        await until(lambda: prices.get("mate") == 3, TIMEOUT)
         linux.monitor_nodes()
-    assert (await receive(timeout=PATIENCE))[:2] == ("nodedown", WINDOWS)
+    assert (await receive(timeout=TIMEOUT))[:2] == ("nodedown", WINDOWS)
 
 
 async def test_a_stream_survives_a_blocked_event_loop(cluster, tmp_path):

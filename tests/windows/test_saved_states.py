@@ -13,7 +13,7 @@ from barrel_p2p import CallError, Node
 from harness.async_tests import async_fixture
 from harness.cluster import new_cluster
 from harness.waiting import until
-from windows.nodes import PATIENCE, WINDOWS, addresses, ask, windows_node
+from windows.nodes import TIMEOUT, WINDOWS, addresses, ask, windows_node
 from windows.program import Ledger
 
 pytestmark = pytest.mark.timeout(660)
@@ -53,11 +53,11 @@ class Writers:
     async def progress(self) -> None:
         """Wait until each ledger has ten more entries."""
         goals = {key: len(entries) + 10 for key, entries in self._acknowledged.items()}
-        await until(lambda: all(len(self._acknowledged[key]) >= goals[key] for key in KEYS), PATIENCE)
+        await until(lambda: all(len(self._acknowledged[key]) >= goals[key] for key in KEYS), TIMEOUT)
 
     async def check(self) -> None:
         for key, acknowledged in self._acknowledged.items():
-            saved = await Ledger.ref(key, node=self._node, timeout=PATIENCE).read()
+            saved = await Ledger.ref(key, node=self._node, timeout=TIMEOUT).read()
             assert [entry for entry in saved if entry in acknowledged] == acknowledged
 
 
@@ -87,7 +87,7 @@ async def test_linux_hosts_continue_with_them(cluster, tmp_path):
     async with writers.writing():
         async with windows_node(tmp_path, contact_nodes=[ann.name], **options["windows"]):
             await ask(bob, "host_ledgers")
-            await until(lambda: any(bob.entities.owner(Ledger.kind, key) == WINDOWS for key in KEYS), PATIENCE)
+            await until(lambda: any(bob.entities.owner(Ledger.kind, key) == WINDOWS for key in KEYS), TIMEOUT)
             await writers.progress()
         await writers.progress()
     await writers.check()

@@ -13,7 +13,7 @@ from workloads.checker import Report
 POOL = via("pool", "orders")
 TOPIC = "chat:lobby"
 NAME = "scheduler"
-PATIENCE_S = 120  # A change of a global name takes several round trips, and each may wait for a job.
+TIMEOUT_S = 120  # A change of a global name takes several round trips, and each may wait for a job.
 
 _reports = WeakKeyDictionary()
 
@@ -96,8 +96,8 @@ async def want_name(node, count=1, pause_s=0):
     candidate = spawn(receive)
     for _ in range(count):
         with counted_call(node):
-            await node.global_.sync(timeout=PATIENCE_S)
-            if await node.global_.register_name(NAME, candidate, timeout=PATIENCE_S):
+            await node.global_.sync(timeout=TIMEOUT_S)
+            if await node.global_.register_name(NAME, candidate, timeout=TIMEOUT_S):
                 report_of(node).holds_name = True
                 return
         await asyncio.sleep(pause_s)

@@ -24,7 +24,7 @@ async def beside_everyday_work(web, workers, budget, *, seconds):
     began = time.monotonic()
     async with asyncio.TaskGroup() as load:
         load.create_task(web.do(program.publish, seconds, 1000, 1))
-        load.create_task(web.do(program.call_pool, seconds // 4, 2, program.PATIENCE_S))
+        load.create_task(web.do(program.call_pool, seconds // 4, 2, program.TIMEOUT_S))
         load.create_task(web.do(program.want_name, 2, seconds / 4))
         yield
 

@@ -27,7 +27,7 @@ class Pair:
     def run(self, work: str, sizes: Sizes) -> list[float]:
         smaller = self._smaller(sizes)
         before = self.cpu_seconds()
-        values = in_row_units(work, self.ask(pair_command(work, smaller), sizes.patience))
+        values = in_row_units(work, self.ask(pair_command(work, smaller), sizes.timeout))
         if (count := round_trips(work, smaller)) and self._other is not self.driver:  # Ray's processes are out of sight
             values.append((self.cpu_seconds() - before) / count * 1e6)
         return values
@@ -35,8 +35,8 @@ class Pair:
     def cpu_seconds(self) -> float:
         return self.driver.cpu_seconds() + self._other.cpu_seconds()
 
-    def ask(self, command: str, patience: float) -> list[float]:
-        return self.driver.ask(command, patience)
+    def ask(self, command: str, timeout: float) -> list[float]:
+        return self.driver.ask(command, timeout)
 
     def close(self) -> None:
         for child in self._all:

@@ -46,9 +46,9 @@ class Trio:
     def rate(self, count: int, sizes: Sizes) -> float:
         """Messages a second, from the first ``publish`` until both subscribers have all."""
         for subscriber in self.subscribers:
-            subscriber.ask(f"expect {count}", sizes.patience)
-        (start,) = self.publisher.ask(f"publish {count} {PUBLISHED_BYTES} {sizes.batch}", sizes.patience)
-        return count / (max(subscriber.ask("arrived", sizes.patience)[0] for subscriber in self.subscribers) - start)
+            subscriber.ask(f"expect {count}", sizes.timeout)
+        (start,) = self.publisher.ask(f"publish {count} {PUBLISHED_BYTES} {sizes.batch}", sizes.timeout)
+        return count / (max(subscriber.ask("arrived", sizes.timeout)[0] for subscriber in self.subscribers) - start)
 
     def close(self) -> None:
         for child in self._started[-len(ROLES) :] + self._started[: -len(ROLES)]:  # a publisher awaits its subscribers
@@ -91,7 +91,7 @@ class Stuck:
             before, frozen = resident_bytes(trio.publisher.pid), trio.subscribers[0].pid
             os.kill(frozen, signal.SIGSTOP)
             try:
-                (limit,) = trio.publisher.ask(f"flood {sizes.stuck_ms} {MEDIUM_BYTES}", sizes.patience)
+                (limit,) = trio.publisher.ask(f"flood {sizes.stuck_ms} {MEDIUM_BYTES}", sizes.timeout)
                 return [(resident_bytes(trio.publisher.pid, peak=True) - before) / limit * 100]
             finally:
                 os.kill(frozen, signal.SIGCONT)

@@ -58,9 +58,9 @@ async def testing(n: int) -> None:
         await receive()
     await asyncio.sleep(2)
     await each("`advance` by a day", 1, lambda _: cluster.advance(86_400), clock="wall")
-    visitor = client(cookie=COOKIE, discovery_dir=first.options.discovery_dir, contact_nodes=[first.name])
-    await each("the start of a client", 1, lambda _: visitor.start(), clock="wall")
-    await each("the stop of a client", 1, lambda _: visitor.stop(), clock="wall")
+    client_node = client(cookie=COOKIE, discovery_dir=first.options.discovery_dir, contact_nodes=[first.name])
+    await each("the start of a client", 1, lambda _: client_node.start(), clock="wall")
+    await each("the stop of a client", 1, lambda _: client_node.stop(), clock="wall")
     await each("the stop of a `LocalCluster`", 1, lambda _: cluster.__aexit__(None, None, None), clock="wall")
 
 

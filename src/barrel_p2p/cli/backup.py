@@ -12,7 +12,7 @@ from typing import Any, Final, TextIO
 
 from barrel_p2p import BarrelError, DecodeError
 from barrel_p2p.cli.arguments import Parser
-from barrel_p2p.cli.client import client, client_parser
+from barrel_p2p.cli.client import client_parser, open_client
 from barrel_p2p.cli.exits import Usage
 from barrel_p2p.cli.terms import show
 from barrel_p2p.entities.admin.cluster import commands
@@ -63,11 +63,11 @@ async def run(arguments: argparse.Namespace) -> None:
     report = Report("read" if is_backup else "restored", sys.stderr if is_piped else sys.stdout)
     work = commands.back_up if is_backup else commands.restore
     sys.set_int_max_str_digits(0)  # A key is printed whole.
-    async with client(arguments, joins=True) as visitor:
-        await visitor.node.join(visitor.target)
-        admin = visitor.node.entities._admin
+    async with open_client(arguments, joins=True) as client:
+        await client.node.join(client.target)
+        admin = client.node.entities._admin
         try:
-            await work(admin, visitor.target, file, report, overwrite=arguments.overwrite, without=arguments.without)
+            await work(admin, client.target, file, report, overwrite=arguments.overwrite, without=arguments.without)
         finally:
             report.clear()
     report.require_nothing_skipped()

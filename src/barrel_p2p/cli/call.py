@@ -8,7 +8,7 @@ from typing import Any
 
 from barrel_p2p import Atom, RemoteError, call, via
 from barrel_p2p.cli.arguments import Parser
-from barrel_p2p.cli.client import Client, client, client_parser
+from barrel_p2p.cli.client import Client, client_parser, open_client
 from barrel_p2p.cli.exits import FAILED, OK, Usage
 from barrel_p2p.cli.terms import argument, as_json, show
 from barrel_p2p.node.client import await_services_and_groups
@@ -62,25 +62,25 @@ async def run(arguments: argparse.Namespace) -> int:
     texts = words if is_request else words[2:]
     args = [argument(text, f"barrel call: argument {number}") for number, text in enumerate(texts, 1)]
     sys.set_int_max_str_digits(0)  # the result may be an integer of any length, and is printed whole
-    async with client(arguments, joins=arguments.service is not None) as visitor:
+    async with open_client(arguments, joins=arguments.service is not None) as client:
         if arguments.service is not None:
-            result = await _call_service(visitor, arguments.service, args[0], arguments.timeout)
+            result = await _call_service(client, arguments.service, args[0], arguments.timeout)
         elif arguments.server is not None:
-            result = await call((arguments.server, visitor.target), args[0], timeout=arguments.timeout)
+            result = await call((arguments.server, client.target), args[0], timeout=arguments.timeout)
         else:
             module, function = arguments.words[:2]
             try:
-                result = await visitor.node.rpc(visitor.target, module, function, args, timeout=arguments.timeout)
+                result = await client.node.rpc(client.target, module, function, args, timeout=arguments.timeout)
             except RemoteError as error:
-                print(_failure(error, f"{module}:{function}/{len(args)}", visitor.target), file=sys.stderr)
+                print(_failure(error, f"{module}:{function}/{len(args)}", client.target), file=sys.stderr)
                 return FAILED
     print(as_json(result) if arguments.json else show(result))
     return OK
 
 
-async def _call_service(visitor: Client, name: str, request: Any, timeout: float) -> Any:
-    await visitor.node.join(visitor.target)
-    await await_services_and_groups(visitor.node)
+async def _call_service(client: Client, name: str, request: Any, timeout: float) -> Any:
+    await client.node.join(client.target)
+    await await_services_and_groups(client.node)
     if name.startswith(":"):
         name = Atom(name[1:])
     return await call(via("pool", name), request, timeout)

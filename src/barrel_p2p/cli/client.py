@@ -36,7 +36,7 @@ _NO_ARGUMENTS = frozenset({
     "observable", "ready_file", "slots",
 })  # fmt: skip
 _ARGUMENTS = frozenset(Options.__dataclass_fields__) - _NO_ARGUMENTS | {"log_level"}
-#: Arguments that matter to a short visit. The help leaves out the others, which are accepted as well.
+#: Arguments that matter to a short-lived client. The help leaves out the others, which are accepted as well.
 _IN_HELP = frozenset({
     "proto_dist", "cookie", "cookie_file", "cluster_secret", "cluster_secret_file", "peers", "discovery_dir", "dns_srv",
     "epmd_port", "start_epmd", "data_dir", "trust_mode", "cookie_only_nodes", "auth_timestamp_window_ms",
@@ -144,7 +144,9 @@ class Client(Struct):
 
 
 @contextlib.asynccontextmanager
-async def client(arguments: argparse.Namespace, *, connects: bool = True, joins: bool = False) -> AsyncIterator[Client]:
+async def open_client(
+    arguments: argparse.Namespace, *, connects: bool = True, joins: bool = False
+) -> AsyncIterator[Client]:
     """Run a temporary node for the length of the block.
 
     Args:
@@ -156,20 +158,20 @@ async def client(arguments: argparse.Namespace, *, connects: bool = True, joins:
     """
     async with contextlib.AsyncExitStack() as stack:
         try:
-            visitor = await stack.enter_async_context(_visit(arguments, connects=connects, joins=joins))
+            client = await stack.enter_async_context(_run_client(arguments, connects=connects, joins=joins))
         except WrongGuess:  # The guess comes first, so that a node at the usual port needs no living contact.
             stated = await _ask_contacts(arguments)
             if stated is None:
                 raise
-            visitor = await stack.enter_async_context(_visit(arguments, connects=True, joins=joins, stated=stated))
-        yield visitor
+            client = await stack.enter_async_context(_run_client(arguments, connects=True, joins=joins, stated=stated))
+        yield client
 
 
 async def ask_member(arguments: argparse.Namespace, member: str, address: Address | None = None) -> Answer:
     """Ask a member where the target listens. ``address`` is that of the member, if a service record has told it."""
     target = validate_node_name(arguments.node)
     of_member = argparse.Namespace(**vars(arguments) | {"node": member})
-    async with _visit(of_member, connects=False, joins=True) as command:
+    async with _run_client(of_member, connects=False, joins=True) as command:
         if command.options.over_tcp:
             raise Usage("--via needs the carrier barrel_p2p: over TCP, epmd knows the ports")
         await (command.connect() if address is None else command.dial(address))
@@ -193,7 +195,7 @@ async def _ask_contacts(arguments: argparse.Namespace) -> Answer | None:
 
 
 @contextlib.asynccontextmanager
-async def _visit(
+async def _run_client(
     arguments: argparse.Namespace, *, connects: bool, joins: bool, stated: Answer | None = None
 ) -> AsyncIterator[Client]:
     target = validate_node_name(arguments.node)
@@ -221,10 +223,10 @@ async def _visit(
         async with node:
             if given_dir is None and node._kernel.carrier.keys is not None:
                 node.keys._trust.vouches_for = partial(_runs_here, target, everything.get("data_dir"))
-            visitor = Client(node, target, options, given_dir, stated)
+            client = Client(node, target, options, given_dir, stated)
             if connects:
-                await visitor.connect()
-            yield visitor
+                await client.connect()
+            yield client
 
 
 def _runs_here(target: Atom, data_dir: Given | None, name: Atom, key: bytes) -> bool:

@@ -15,7 +15,7 @@ from typing import Any, Final
 from barrel_p2p import Atom, ConfigError, NodeDown
 from barrel_p2p.auth.user_secret import new_secret
 from barrel_p2p.cli.arguments import Parser
-from barrel_p2p.cli.client import Client, client, client_parser
+from barrel_p2p.cli.client import Client, client_parser, open_client
 from barrel_p2p.cli.exits import Usage
 from barrel_p2p.disk.text import read_secret
 from barrel_p2p.observe.crawl import Source, crawl
@@ -58,16 +58,16 @@ def parser(name: str) -> Parser:
 
 async def run(arguments: argparse.Namespace) -> None:
     token = new_secret() if arguments.token_file is None else _read_token(Path(arguments.token_file))
-    async with client(arguments, connects=False) as visitor:
-        source = _persistent(visitor)
+    async with open_client(arguments, connects=False) as client:
+        source = _persistent(client)
         app = make_app(source, arguments.allow_host, token)
         with _listen(arguments.host, arguments.port) as listener, ExitStack() as stack:
-            await visitor.connect()
+            await client.connect()
             await crawl(source, max_nodes=1)  # the error of a node that is not observable
             host, port = listener.getsockname()[:2]
             shown = {"0.0.0.0": "127.0.0.1", "::": "[::1]"}.get(host, f"[{host}]" if ":" in host else host)
             url = f"http://{shown}:{port}/{token}/"
-            print(f"{visitor.target} and its cluster: {url} (Ctrl-C ends it)", flush=True)
+            print(f"{client.target} and its cluster: {url} (Ctrl-C ends it)", flush=True)
             if not arguments.no_browser and has_screen():
                 private = _private_directory()
                 stack.enter_context(private)
@@ -105,18 +105,18 @@ def _open_browser(url: str, private: Path) -> None:
     webbrowser.open(redirect.as_uri())
 
 
-def _persistent(visitor: Client) -> Source:
+def _persistent(client: Client) -> Source:
     """Find the node again after its restart."""
-    source = Source.through(visitor.node, visitor.target)
+    source = Source.through(client.node, client.target)
 
     async def ask(function: Atom, path: list[Atom]) -> Any:
         try:
             return await source.ask(function, path)
         except NodeDown:
-            await visitor.connect()
+            await client.connect()
             return await source.ask(function, path)
 
-    return Source(source.target, ask, source.visitor)
+    return Source(source.target, ask, source.client)
 
 
 def _listen(host: str, port: int | None) -> socket.socket:

@@ -11,7 +11,7 @@ from barrel_p2p.auth.fingerprint import fingerprint
 from barrel_p2p.cli.advice import Advice, advise, with_commands
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.checklist import Checklist
-from barrel_p2p.cli.client import Client, WrongGuess, ask_member, client, client_parser
+from barrel_p2p.cli.client import Client, WrongGuess, ask_member, client_parser, open_client
 from barrel_p2p.cli.exits import NOT_CONNECTED, OK
 from barrel_p2p.distribution.flags import DEFAULT, MANDATORY, Flags, explain
 from barrel_p2p.net.discovery.epmd import Epmd
@@ -56,9 +56,9 @@ def parser(name: str) -> Parser:
 async def run(arguments: argparse.Namespace) -> int:
     stated = None if arguments.via is None else await _ask_via(arguments)
     try:
-        async with client(arguments, connects=False) as visitor:
-            visitor.stated = stated
-            return await (TcpExamination if visitor.options.over_tcp else Examination)(visitor).run()
+        async with open_client(arguments, connects=False) as client:
+            client.stated = stated
+            return await (TcpExamination if client.options.over_tcp else Examination)(client).run()
     except NotConnected as error:
         if error.reason != "no_epmd":
             raise
@@ -81,15 +81,15 @@ class Examination:
     steps: tuple[str, ...] = STEPS
     transport = "UDP (QUIC 1, TLS 1.3, ALPN erlang-dist)"
 
-    def __init__(self, visitor: Client) -> None:
-        self.visitor = visitor
-        self.node = visitor.node
-        self.target = visitor.target
+    def __init__(self, client: Client) -> None:
+        self.client = client
+        self.node = client.node
+        self.target = client.target
         self.list = Checklist(self.steps)
         self.address = ("", 0)  # the one that was tried last
 
     async def run(self) -> int:
-        print(f"{self.node.name} connects to {self.target} (carrier {self.visitor.options.proto_dist})")
+        print(f"{self.node.name} connects to {self.target} (carrier {self.client.options.proto_dist})")
         self._introduce()
         print()
         ok = await self._connect() and await self._round_trip()
@@ -104,7 +104,7 @@ class Examination:
         for address in addresses:
             self.address = address
             try:
-                await self.visitor.dial(address)
+                await self.client.dial(address)
             except NotConnected as error:
                 await self._no_transport(error, last=address == addresses[-1])
             except AuthError as error:
@@ -124,8 +124,8 @@ class Examination:
 
     async def _find(self) -> list[tuple[str, int]]:
         """The addresses to try. If there are none, the failed step is in the list already."""
-        addresses = await self.visitor.find()
-        answers = dict.fromkeys(filter(None, [*self.visitor.answers, self.visitor.stated]))
+        addresses = await self.client.find()
+        answers = dict.fromkeys(filter(None, [*self.client.answers, self.client.stated]))
         said = [f"{answer.place} {answer.text}" for answer in answers]
         if addresses:
             self.list.passed("address", ", ".join(f"{host}:{port}" for host, port in addresses), said)
@@ -137,12 +137,12 @@ class Examination:
     async def _no_transport(self, error: NotConnected, *, last: bool) -> None:
         host, port = self.address
         notes = []
-        stated = self.visitor.stated
-        if stated is not None and self.visitor.has_guessed:
+        stated = self.client.stated
+        if stated is not None and self.client.has_guessed:
             notes.append(f"The port {port} is a guess, because {stated.place} has told none. Check both names.")
         elif stated is not None and self.address in stated.addresses:
             notes.append("The node has stated this port. If it has the option advertise_port, check that.")
-        elif self.visitor.has_guessed:
+        elif self.client.has_guessed:
             notes.append(
                 f"The port {port} is a guess: no place of discovery lists {self.target}, only its address is known. "
                 "Add --via with a member of its cluster. Or run this command in the directory where the node was "
@@ -159,7 +159,7 @@ class Examination:
 
     async def _is_in_epmd(self, host: str) -> bool:
         try:
-            epmd = Epmd(self.visitor.options.epmd_port, timeout=EPMD_SECONDS)
+            epmd = Epmd(self.client.options.epmd_port, timeout=EPMD_SECONDS)
             return self.target.partition("@")[0] in await epmd.names(host)
         except (NotConnected, ConfigError):
             return False
@@ -207,7 +207,7 @@ class Examination:
         kind += ", visible in nodes()" if info.flags & Flags.PUBLISHED else ", hidden"
         rest = f"without the optional {', '.join(lacking)}" if lacking else "and every optional one"
         self.list.passed("flags", f"all {len(explain(MANDATORY))} required flags {rest}; {kind}")
-        options = self.visitor.options
+        options = self.client.options
         is_guarded = options.derives_keys and self.node.keys.trust_mode == "strict"
         public = options.dialling_cookie == DEFAULT_COOKIE and not is_guarded
         notes = ["It is the public default. Set your own cookie on all nodes."] if public else []
@@ -232,7 +232,7 @@ class Examination:
             return
         size = abs(offset)
         text = f"{size} ms" if size < 1000 else f"{size / 1000:.1f} s"
-        allowed = 2 * self.visitor.options.auth_timestamp_window_ms / 1000
+        allowed = 2 * self.client.options.auth_timestamp_window_ms / 1000
         self.list.passed("clock", f"{text} {'ahead of' if offset >= 0 else 'behind'} ours ({allowed:g} s allowed)")
 
     def _advice(self, reason: str, **details: Any) -> Advice:
@@ -241,7 +241,7 @@ class Examination:
             node=self.target,
             own_name=self.node.name,
             own_key=self.node.keys.public_key.hex(),
-            ours=f" --data-dir {quoted(self.visitor.data_dir)}" if self.visitor.data_dir is not None else "",
+            ours=f" --data-dir {quoted(self.client.data_dir)}" if self.client.data_dir is not None else "",
             **details,
         )
 
@@ -267,8 +267,8 @@ class TcpExamination(Examination):
     transport = "TCP"
 
     def _introduce(self) -> None:
-        if self.visitor.options.proto_dist == "inet_tls":
-            print(f"our certificate {self.visitor.options.tls_cert_file}, CAs {self.visitor.options.tls_ca_file}")
+        if self.client.options.proto_dist == "inet_tls":
+            print(f"our certificate {self.client.options.tls_cert_file}, CAs {self.client.options.tls_ca_file}")
         else:
             print("this carrier has no encryption and no keys: anyone with the cookie can connect")
 
@@ -277,8 +277,8 @@ class TcpExamination(Examination):
             text = f"{self.target} and {self.node.name}: nodes with short names can't connect to nodes with long names"
             self.list.failed("name", text, self._advice("name_form"))
             return []
-        epmd = Epmd(self.visitor.options.epmd_port, timeout=self.visitor.options.setup_timeout_ms / 1000)
-        given = self.visitor.options.peers.get(self.target)
+        epmd = Epmd(self.client.options.epmd_port, timeout=self.client.options.setup_timeout_ms / 1000)
+        given = self.client.options.peers.get(self.target)
         try:
             addresses = await epmd.resolve(given[0] if given else host_of(self.target), given[1] if given else 0)
         except NotConnected as error:
@@ -316,7 +316,7 @@ class TcpExamination(Examination):
         self.list.failed("transport", str(error), self._advice(error.reason), notes)
 
     def _advice(self, reason: str, **details: Any) -> Advice:
-        carrier = self.visitor.options.proto_dist
+        carrier = self.client.options.proto_dist
         return advise(reason, over_tcp=True, node=self.target, own_name=self.node.name, carrier=carrier, **details)
 
 

@@ -13,7 +13,7 @@ from typing import Any
 from barrel_p2p import BarrelError, DecodeError
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.backup import Report, place
-from barrel_p2p.cli.client import client, client_parser
+from barrel_p2p.cli.client import client_parser, open_client
 from barrel_p2p.cli.exits import Usage
 from barrel_p2p.cli.python_values import as_python
 from barrel_p2p.cli.terms import as_json, parse, show
@@ -106,8 +106,8 @@ async def run(arguments: argparse.Namespace) -> None:
             arguments.file, f"barrel entities {arguments.command}", writes=arguments.command == "backup"
         )
     sys.set_int_max_str_digits(0)  # a state is printed whole
-    async with client(arguments) as visitor:
-        await _COMMANDS[arguments.command](visitor.node.entities, arguments)
+    async with open_client(arguments) as client:
+        await _COMMANDS[arguments.command](client.node.entities, arguments)
 
 
 def _key(text: str) -> Any:

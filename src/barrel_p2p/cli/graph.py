@@ -6,7 +6,7 @@ import argparse
 from pathlib import Path
 
 from barrel_p2p.cli.arguments import Parser
-from barrel_p2p.cli.client import client, client_parser
+from barrel_p2p.cli.client import client_parser, open_client
 from barrel_p2p.cli.drawing import check_target, draw, save
 from barrel_p2p.cli.exits import Usage
 from barrel_p2p.observe.crawl import Source, crawl
@@ -40,10 +40,10 @@ async def run(arguments: argparse.Namespace) -> None:
     if arguments.max_nodes < 1:
         raise Usage("barrel graph: --max-nodes must be at least 1")
     check_target("graph", arguments.output)
-    async with client(arguments) as visitor:
-        cluster = await crawl(Source.through(visitor.node, visitor.target), arguments.max_nodes)
+    async with open_client(arguments) as client:
+        cluster = await crawl(Source.through(client.node, client.target), arguments.max_nodes)
     nodes = len(cluster.seen) + len(cluster.unseen)
-    picture = draw(cluster, f"Overlay of {nodes} nodes, seen from {visitor.target}")
+    picture = draw(cluster, f"Overlay of {nodes} nodes, seen from {client.target}")
     if arguments.output is None:
         print(picture, end="")
         return

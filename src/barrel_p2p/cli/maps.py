@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from barrel_p2p import Atom, FlushError, Refused
 from barrel_p2p.cli.arguments import Parser
-from barrel_p2p.cli.client import client, client_parser
+from barrel_p2p.cli.client import client_parser, open_client
 from barrel_p2p.cli.terms import argument, as_json, show
 from barrel_p2p.maps.map import ReplicatedMap
 from barrel_p2p.maps.service import MapsService
@@ -59,17 +59,17 @@ async def run(arguments: argparse.Namespace) -> None:
     key = _ABSENT if arguments.key is None else argument(arguments.key, f"{command}: KEY")
     value = _ABSENT if arguments.value is None else argument(arguments.value, f"{command}: VALUE")
     sys.set_int_max_str_digits(0)  # A value may be an integer of any length, and is printed whole.
-    async with client(arguments, joins=True) as visitor:
-        await visitor.node.join(visitor.target)
-        copy = visitor.node.maps.open(arguments.map, **_NO_LIMITS)
+    async with open_client(arguments, joins=True) as client:
+        await client.node.join(client.target)
+        copy = client.node.maps.open(arguments.map, **_NO_LIMITS)
         await copy.synced()
-        member = await _find_member(visitor.node, copy)
+        member = await _find_member(client.node, copy)
         if arguments.action == "maps show":
             shown = copy if key is _ABSENT else _value_of(copy, key)
             print(_whole_json(shown) if arguments.json else show(shown))
         else:
             was_absent = value is _ABSENT and key not in copy
-            member = await _change(visitor.node, copy, key, value) or member
+            member = await _change(client.node, copy, key, value) or member
             print(f"the map had no key {show(key)}" if was_absent else f"{member} has the change", file=sys.stderr)
 
 

@@ -7,7 +7,7 @@ import time
 
 from barrel_p2p import NotConnected
 from barrel_p2p.cli.arguments import Parser
-from barrel_p2p.cli.client import client, client_parser
+from barrel_p2p.cli.client import client_parser, open_client
 
 TEXT = "Connect to a node and check that it answers (net_adm:ping). Exit status 0 if it does, 3 if not."
 EXAMPLES = (
@@ -22,9 +22,9 @@ def parser(name: str) -> Parser:
 
 
 async def run(arguments: argparse.Namespace) -> None:
-    async with client(arguments) as visitor:
+    async with open_client(arguments) as client:
         started = time.perf_counter()
-        if not await visitor.node.ping(visitor.target):
-            raise NotConnected(f"{visitor.target} accepted the connection, but its net_kernel does not answer")
+        if not await client.node.ping(client.target):
+            raise NotConnected(f"{client.target} accepted the connection, but its net_kernel does not answer")
         milliseconds = (time.perf_counter() - started) * 1000
-    print(f"pong from {visitor.target}: {milliseconds:.1f} ms")
+    print(f"pong from {client.target}: {milliseconds:.1f} ms")

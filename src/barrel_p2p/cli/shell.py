@@ -24,7 +24,7 @@ from typing import Any, Final
 import barrel_p2p
 from barrel_p2p import Node
 from barrel_p2p.cli.arguments import Parser
-from barrel_p2p.cli.client import client, client_parser
+from barrel_p2p.cli.client import client_parser, open_client
 from barrel_p2p.cli.exits import FAILED, OK, USAGE
 from barrel_p2p.process.current import current
 from barrel_p2p.support.platform import terminal
@@ -45,7 +45,7 @@ BANNER: Final = """\
   await call(("counter", target), 1)
   node.registry.list()
 """
-LOOK_S: Final = 0.05  # between two looks for Ctrl-C, which feels immediate
+POLL_INTERVAL_S: Final = 0.05  # The poll interval for Ctrl-C, which feels immediate.
 
 Run = Callable[[Coroutine[Any, Any, Any]], Any]
 
@@ -56,7 +56,7 @@ def parser(name: str) -> Parser:
 
 def run(arguments: argparse.Namespace) -> int:
     joined: Future[Member] = Future()
-    thread = threading.Thread(target=lambda: asyncio.run(_visit(arguments, joined)), daemon=True)
+    thread = threading.Thread(target=lambda: asyncio.run(_stay_joined(arguments, joined)), daemon=True)
     thread.start()
     member = joined.result()
     sys.path.append("")  # The working directory comes last, so that its files can't hide a module of the prompt.
@@ -94,7 +94,7 @@ class Member:
         try:
             result = asyncio.run_coroutine_threadsafe(in_process(), self._loop)
             while not result.done() and not signals:
-                wait([result], LOOK_S)
+                wait([result], POLL_INTERVAL_S)
             if signals:
                 result.cancel()
                 raise KeyboardInterrupt
@@ -106,12 +106,12 @@ class Member:
         self._loop.call_soon_threadsafe(self.left.set)
 
 
-async def _visit(arguments: argparse.Namespace, joined: Future[Member]) -> None:
+async def _stay_joined(arguments: argparse.Namespace, joined: Future[Member]) -> None:
     try:
-        async with client(arguments, joins=True) as visitor:
-            if visitor.options.proto_dist == "barrel_p2p":
-                await visitor.node.join(visitor.target)
-            member = Member(visitor.node, visitor.target)
+        async with open_client(arguments, joins=True) as client:
+            if client.options.proto_dist == "barrel_p2p":
+                await client.node.join(client.target)
+            member = Member(client.node, client.target)
             joined.set_result(member)
             await member.left.wait()
     except BaseException as error:

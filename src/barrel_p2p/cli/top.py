@@ -13,7 +13,7 @@ from pathlib import Path
 
 from barrel_p2p import Atom, BarrelError, NodeDown
 from barrel_p2p.cli.arguments import Parser
-from barrel_p2p.cli.client import client, client_parser
+from barrel_p2p.cli.client import client_parser, open_client
 from barrel_p2p.cli.drawing import check_target, save
 from barrel_p2p.cli.exits import Usage
 from barrel_p2p.cli.top_screen import ALL, Screen
@@ -60,11 +60,11 @@ async def run(arguments: argparse.Namespace) -> None:
     if arguments.svg is not None and not arguments.once:
         raise Usage("barrel top: --svg needs --once")
     check_target("top", arguments.svg)
-    async with client(arguments) as visitor:
-        source = Source.through(visitor.node, visitor.target)
-        first = await _look(source, arguments.max_nodes)
+    async with open_client(arguments) as client:
+        source = Source.through(client.node, client.target)
+        first = await _poll(source, arguments.max_nodes)
         if sys.stdout.isatty() and not arguments.once:
-            with Screen(View(visitor.target, arguments.rows or ALL, arguments.sort)) as screen:
+            with Screen(View(client.target, arguments.rows or ALL, arguments.sort)) as screen:
                 screen.show(first, first, {})
                 watch = asyncio.ensure_future(_watch(arguments, source, first, screen.show))
                 await asyncio.wait((watch, screen.quit), return_when=asyncio.FIRST_COMPLETED)
@@ -75,7 +75,7 @@ async def run(arguments: argparse.Namespace) -> None:
 
         def show(now: Cluster, before: Cluster, trends: Trends) -> None:
             width = shutil.get_terminal_size((110, 40)).columns
-            view = View(visitor.target, arguments.rows or ROWS, arguments.sort, width)
+            view = View(client.target, arguments.rows or ROWS, arguments.sort, width)
             text = view.frame(now, before, time.strftime("%H:%M:%S"), trends)
             if arguments.svg is not None:
                 save("top", arguments.svg, picture(text, "barrel top"))
@@ -85,7 +85,7 @@ async def run(arguments: argparse.Namespace) -> None:
         await _watch(arguments, source, first, show)
 
 
-async def _look(source: Source, max_nodes: int) -> Cluster:
+async def _poll(source: Source, max_nodes: int) -> Cluster:
     cluster = await crawl(source, max_nodes)
     directory = await consult(source)
     cluster.add_directory(directory)
@@ -99,7 +99,7 @@ async def _watch(arguments: argparse.Namespace, source: Source, before: Cluster,
     for _ in count() if views is None else range(views):
         await asyncio.sleep(arguments.interval)
         try:
-            now = await _look(source, arguments.max_nodes)
+            now = await _poll(source, arguments.max_nodes)
         except BarrelError as error:
             raise NodeDown((Atom("nodedown"), source.target), f"{source.target} is down: {error}") from error
         trends = follow(trends, now, before)

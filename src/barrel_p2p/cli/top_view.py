@@ -53,7 +53,7 @@ class View(Struct, frozen=True):
             services.SERVICES: services.rows(now, before),
         }
         others = {
-            tables.PEERS: tables.peers(snapshot, earlier, now.visitor),
+            tables.PEERS: tables.peers(snapshot, earlier, now.client),
             tables.NODES: tables.nodes(now, before, health.lost_nodes(now)),
             tables.HOSTS: tables.hosts(now),
             tables.SCHEDULES: tables.schedules(now),

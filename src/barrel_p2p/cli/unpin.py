@@ -7,7 +7,7 @@ import sys
 from typing import Final
 
 from barrel_p2p import Atom, BarrelError, ConfigError, Refused, receive, self_pid, send
-from barrel_p2p.cli.client import client
+from barrel_p2p.cli.client import open_client
 from barrel_p2p.cli.exits import FAILED, OK
 from barrel_p2p.node.key_admin import SERVICE
 from barrel_p2p.process.reasons import is_signal
@@ -38,11 +38,11 @@ async def unpin_on(peers: list[str], arguments: argparse.Namespace) -> int:
 
 
 async def _ask(arguments: argparse.Namespace, name: Atom) -> bool:
-    async with client(arguments) as visitor:
-        channel = visitor.node._kernel.channel(visitor.target)
+    async with open_client(arguments) as client:
+        channel = client.node._kernel.channel(client.target)
         if channel is not None and not channel.is_python:
             raise Refused("it is an Erlang node, which can't remove a pin while it runs: stop it, and use --data-dir")
-        send((SERVICE, visitor.target), (self_pid(), name))
+        send((SERVICE, client.target), (self_pid(), name))
         try:
             _, answer = await receive(lambda message: is_signal(message, SERVICE, 2), timeout=ANSWER_S)
         except TimeoutError:

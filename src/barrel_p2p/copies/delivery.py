@@ -29,7 +29,7 @@ from barrel_p2p.copies.sharing import Copy, Storage
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import BarrelError, FlushError, NotConnected
 from barrel_p2p.membership.joining.status import JoinStatus
-from barrel_p2p.replication.driver import STOP_PATIENCE_S
+from barrel_p2p.replication.driver import STOP_PEER_TIMEOUT_S
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 
 log = logging.getLogger("barrel_p2p.maps")
@@ -60,7 +60,7 @@ class Delivery:
 
     def linger(self, name: Name, copy: Copy) -> None:
         """End the replica of a closed copy when another node has its writes."""
-        if not (self._status.is_looking or self._context.is_client):
+        if not (self._status.awaits_cluster or self._context.is_client):
             # A member that closes the last copy ends the state on purpose, so a lack of other holders is no loss.
             copy = replace(copy, storage=Storage.UNKNOWN)
         since = copy.replica.machine.unconfirmed
@@ -110,7 +110,7 @@ class Delivery:
                 async with self._context.timeout(seconds):
                     why = await self._hand_over.run(name, copy)
             if receipts is not None:  # The taker may have been another client, or may have refused the writes.
-                await receipts.await_last(seconds if why is None else STOP_PATIENCE_S)
+                await receipts.await_last(seconds if why is None else STOP_PEER_TIMEOUT_S)
                 loss = None
         except FlushError as error:
             loss = error
@@ -132,5 +132,5 @@ class Delivery:
         elif why is not None and self._context.is_client and copy.receipts is None and copy.storage is not Storage.FILE:
             self._loss = FlushError(f"this client ends, and its writes to the {copy} may be lost, because {why}")
         elif why == NOT_JOINED and not (copy.storage is Storage.FILE or self._status.may_be_first):
-            text = f"no other node has the writes of {node} to the {copy}, because {self._status.why_looking()}"
+            text = f"no other node has the writes of {node} to the {copy}, because {self._status.wait_reason()}"
             self._loss = NotConnected(f"{text}. Check contact_nodes")

@@ -20,7 +20,7 @@ from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.membership.joining.status import JoinStatus
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.service import Overlay
-from barrel_p2p.replication.driver import STOP_PATIENCE_S, ReplicaDriver
+from barrel_p2p.replication.driver import STOP_PEER_TIMEOUT_S, ReplicaDriver
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.support.waiting import wait_until
@@ -54,15 +54,15 @@ class HandOver:
     async def run(self, name: Name, copy: Copy) -> str | None:
         """Deliver the unconfirmed writes, and finish the copies that are under way. Return what has failed, or None."""
         replica = copy.replica
-        was_looking = self._status.is_looking
+        awaited_cluster = self._status.awaits_cluster
         if replica.machine.unconfirmed is not None:
-            await self._learn_holders(name, was_looking=was_looking)
+            await self._learn_holders(name, awaited_cluster=awaited_cluster)
         given_up = await self._compare(name, replica) if isinstance(name, Everywhere) else None
         may_know_more = replica.machine.may_know_more
         since = replica.begin_hand_over()
         failure = None
         if since is not None:
-            failure = await self._deliver(name, copy, since, given_up, was_looking=was_looking)
+            failure = await self._deliver(name, copy, since, given_up, awaited_cluster=awaited_cluster)
         elif may_know_more:
             await self._pass_on(name, replica)
         silent = await replica.finish_copies(self._syncing.sources.is_near)
@@ -70,18 +70,19 @@ class HandOver:
             return f"{silent} doesn't answer"
         return failure
 
-    async def _learn_holders(self, name: Name, *, was_looking: bool) -> None:
-        if not await self._status.join_late() and self._status.is_looking:
+    async def _learn_holders(self, name: Name, *, awaited_cluster: bool) -> None:
+        if not await self._status.join_late() and self._status.awaits_cluster:
             return
         with suppress(TimeoutError):
-            async with self._kernel.timeout(STOP_PATIENCE_S):
-                await self._read_holders(name, was_looking=was_looking)
-                while self._status.is_looking and not self._overlay.linked and await self._status.join_late():
-                    await self._read_holders(name, was_looking=True)  # Another newcomer has taken the neighbour away.
+            async with self._kernel.timeout(STOP_PEER_TIMEOUT_S):
+                await self._read_holders(name, awaited_cluster=awaited_cluster)
+                while self._status.awaits_cluster and not self._overlay.linked and await self._status.join_late():
+                    # Another newcomer has taken the neighbour away.
+                    await self._read_holders(name, awaited_cluster=True)
 
-    async def _read_holders(self, name: Name, *, was_looking: bool) -> None:
+    async def _read_holders(self, name: Name, *, awaited_cluster: bool) -> None:
         await self._replication.filled(HOLDERS)
-        if was_looking and self._overlay.linked:
+        if awaited_cluster and self._overlay.linked:
             await self._syncing.await_leases(name)
 
     async def _compare(self, name: Everywhere, replica: ReplicaDriver) -> Atom | None:
@@ -103,10 +104,10 @@ class HandOver:
         return None
 
     async def _deliver(
-        self, name: Name, copy: Copy, since: int, given_up: Atom | None, *, was_looking: bool
+        self, name: Name, copy: Copy, since: int, given_up: Atom | None, *, awaited_cluster: bool
     ) -> str | None:
         holders = self._receivers(name)
-        if was_looking and not (holders or self._overlay.linked):
+        if awaited_cluster and not (holders or self._overlay.linked):
             return NOT_JOINED
         peers = list(dict.fromkeys([*holders, *filter(self._holders.is_unknown, self._overlay.linked)]))
         may_have_arrived = False

@@ -44,7 +44,7 @@ from barrel_p2p.membership.joining.status import JoinStatus
 from barrel_p2p.membership.pulling import pull
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.service import Overlay
-from barrel_p2p.replication.driver import STOP_PATIENCE_S, ReplicaDriver
+from barrel_p2p.replication.driver import STOP_PEER_TIMEOUT_S, ReplicaDriver
 from barrel_p2p.replication.replica_events import CaughtUp, CopiesMerged, MapPulled, Outcome
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.backoff import Backoff
@@ -143,7 +143,7 @@ class Syncing:
         half_copied = progress.replica.machine.incomplete_from
         if half_copied is not None and not missing:
             return self._step_after_broken_copy(progress, half_copied)
-        if self.status.is_looking:
+        if self.status.awaits_cluster:
             return _Step.JOIN, []
         return self._step_towards(progress, missing)
 
@@ -232,7 +232,7 @@ class Syncing:
     async def await_leases(self, name: Name) -> None:
         """A newcomer may get the holders of a map before their leases, and must not take them for dead."""
         if self._holders.lost(name):  # Some listed holders have no lease here.
-            await self._replication.compared(STOP_PATIENCE_S)
+            await self._replication.compared(STOP_PEER_TIMEOUT_S)
 
     def _finish(self, progress: _Progress) -> None:
         name, replica = progress.name, progress.replica
@@ -251,13 +251,13 @@ class Syncing:
     def is_alone(self, name: Name) -> bool:
         """Whether this node looks for nobody, is connected with nobody, and knows no other copy of a map."""
         knows_copies = self.sources.of(name) or self._holders.of(name) or self._holders.lost(name)
-        return not self.status.is_looking and not self._kernel.channels and not knows_copies
+        return not self.status.awaits_cluster and not self._kernel.channels and not knows_copies
 
     # --- one member, for a flush or a command -------------------------------------------------------------------------
 
     async def learn_holders(self, name: Atom, replica: ReplicaDriver) -> None:
         """Wait until ``sources.members`` can be trusted, or the replica is closed."""
-        await wait_until(lambda: not self.status.is_looking or replica.is_closed, self.news)
+        await wait_until(lambda: not self.status.awaits_cluster or replica.is_closed, self.news)
         await self._replication.filled(HOLDERS)
         if not self._holders.of(name):
             await self.await_leases(name)

@@ -65,7 +65,7 @@ class Checkpoints:
         """Come back to a store whose flush has failed, until it is written anew."""
         with self._lock:
             self.ask(path)
-            self._retry_later(path)  # A checkpoint under way may be past its look at the file.
+            self._retry_later(path)  # A checkpoint under way may have checked the file already.
 
     def drop(self, path: Path) -> None:
         """Cancel the checkpoint of a store. Wait for a checkpoint that has begun."""

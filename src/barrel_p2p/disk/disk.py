@@ -21,7 +21,7 @@ from barrel_p2p.disk.worker import LocalWorker, Worker
 from barrel_p2p.support.executors import OrderedExecutor
 from barrel_p2p.support.threads import make_way
 
-WATCH_S: Final = 1.0  # between two looks whether the open files are still there
+WATCH_S: Final = 1.0  # The interval of the check that the open files still exist.
 
 
 class Disk(Protocol):
@@ -63,7 +63,7 @@ class Disk(Protocol):
         """Return a new worker. A store that a worker has opened belongs to that worker."""
 
     def is_full(self) -> bool:
-        """Whether a store has found the disk full, and the last look of ``watch`` has found no room."""
+        """Whether a store has found the disk full, and the last poll of ``watch`` has found no room."""
 
     def watch(self, changed: Callable[[str | None], None]) -> None:
         """Refuse all writes while a file is gone, until ``close``. ``changed`` gets the reason, and None at its end."""
@@ -81,7 +81,7 @@ class LocalDisk:
         self._reserve = Reserve(directory)
         self._presence = Presence()
         self._presence.add(directory / LOCK_FILE)
-        self._next_look: asyncio.TimerHandle | asyncio.Future[None] | None = None
+        self._next_poll: asyncio.TimerHandle | asyncio.Future[None] | None = None
         self._watcher = OrderedExecutor("barrel_p2p-watch")
         self._workers: WeakSet[OrderedExecutor] = WeakSet()  # The thread of an executor keeps it alive.
         self._flusher = OrderedExecutor("barrel_p2p-flush")
@@ -144,30 +144,30 @@ class LocalDisk:
         return self._reserve.is_short
 
     def watch(self, changed: Callable[[str | None], None]) -> None:
-        self._next_look = asyncio.get_running_loop().call_later(WATCH_S, self._look, changed)
+        self._next_poll = asyncio.get_running_loop().call_later(WATCH_S, self._poll, changed)
 
-    def _look(self, changed: Callable[[str | None], None]) -> None:
-        """Even a look at a name waits for a file server that is away."""
-        looked = partial(self._looked, changed, self._presence.loss)
-        look = self._next_look = asyncio.wrap_future(self._watcher.submit(self._check))
-        look.add_done_callback(looked)
-        make_way(look.done)
+    def _poll(self, changed: Callable[[str | None], None]) -> None:
+        """Check in a thread, because even ``stat`` blocks while a file server is away."""
+        polled = partial(self._polled, changed, self._presence.loss)
+        poll = self._next_poll = asyncio.wrap_future(self._watcher.submit(self._check))
+        poll.add_done_callback(polled)
+        make_way(poll.done)
 
     def _check(self) -> None:
         self._presence.check()
         if self._reserve.is_short:
             self._reserve.take()
 
-    def _looked(self, changed: Callable[[str | None], None], before: str | None, look: asyncio.Future[None]) -> None:
-        if look is self._next_look:
+    def _polled(self, changed: Callable[[str | None], None], before: str | None, poll: asyncio.Future[None]) -> None:
+        if poll is self._next_poll:
             self.watch(changed)
             if self._presence.loss != before:
                 changed(self._presence.loss)
 
     def close(self) -> None:
-        if self._next_look is not None:
-            self._next_look.cancel()
-            self._next_look = None
+        if self._next_poll is not None:
+            self._next_poll.cancel()
+            self._next_poll = None
         self._watcher.shutdown()
         for executor in list(self._workers):
             if executor.is_shut_down:  # An open worker belongs to a task of the program, such as a backup.

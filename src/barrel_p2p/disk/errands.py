@@ -10,8 +10,8 @@ from barrel_p2p.disk.worker import Result
 from barrel_p2p.support.executors import OrderedExecutor
 from barrel_p2p.support.threads import make_way
 
-PATIENCE_S: Final = 1.0  # A handshake has two such waits, and must leave a call some of its five seconds.
-WAITS: Final = 10  # The patience has so many parts. A pause of the whole process thus costs only one of them.
+TIMEOUT_S: Final = 1.0  # A handshake has two such waits, and must leave a call some of its five seconds.
+WAITS: Final = 10  # The timeout is split into this many waits, so a pause of the OS process costs only one.
 
 
 class Errands:
@@ -41,7 +41,7 @@ class Errands:
         for _ in range(WAITS):
             if errand.done() or self.hangs:
                 return errand.done()
-            await asyncio.wait([errand], timeout=PATIENCE_S / WAITS)
+            await asyncio.wait([errand], timeout=TIMEOUT_S / WAITS)
         self._overdue = errand
         return errand.done()
 

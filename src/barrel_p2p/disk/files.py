@@ -298,7 +298,7 @@ def remedy(code: int | None, option: str = "data_dir") -> str:
     return f"choose another {option} or fix its permissions"
 
 
-def obstacle_in(directory: Path) -> OSError | None:
+def write_error_in(directory: Path) -> OSError | None:
     """Find out what keeps this process from making the files of a database. SQLite's errors don't tell."""
     try:
         with contextlib.ExitStack() as stack:

@@ -1,6 +1,6 @@
 """Notices that the files of a running node are gone.
 
-An open file takes writes after it was deleted, and a restart then finds none of them. So the node looks regularly
+An open file takes writes after it was deleted, and a restart then finds none of them. So the node checks regularly
 whether its open files still have their names.
 """
 

@@ -27,7 +27,7 @@ from msgspec import Struct
 from barrel_p2p.disk.checkpoints import Checkpoints
 from barrel_p2p.disk.database import BEGIN, BUSY_SECONDS, COMMIT, Code, Database, SqlError, Statement
 from barrel_p2p.disk.durable import DurableFile
-from barrel_p2p.disk.files import NO_SPACE, make_directory, obstacle_in, remedy, stamped, unusable
+from barrel_p2p.disk.files import NO_SPACE, make_directory, remedy, stamped, unusable, write_error_in
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.presence import Presence
 from barrel_p2p.disk.reserve import Reserve
@@ -545,8 +545,8 @@ def _cause(error: SqlError, path: Path) -> int | None:
         case Code.READONLY:
             return errno.EROFS
         case Code.IOERR | Code.CANTOPEN if os.path.exists(path):
-            obstacle = obstacle_in(path.parent)
-            return None if obstacle is None else obstacle.errno
+            write_error = write_error_in(path.parent)
+            return None if write_error is None else write_error.errno
     return None
 
 

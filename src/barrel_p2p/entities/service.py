@@ -207,7 +207,7 @@ class EntitiesService(PeerListener, NodeService):
         self._registry.register(service, process.pid, settings)
 
     def _announce_states(self, kind: str) -> None:
-        """Let all members know that a kind has saved states, so that none founds another roster."""
+        """Let all members know that a kind has saved states, so that none bootstraps another roster."""
         self._initialization.states_saved()
         self._offer(Atom(f"{STATES}{kind}"), self._cluster())
         self.hosts[kind].alarms.search()

@@ -220,10 +220,10 @@ class Global:
         return Transaction(self._turns, lock, chosen, partial(self._deadline_of_lock, lock, timeout))
 
     def _deadline_of_lock(
-        self, lock: tuple[Any, Any], timeout: float | None, own_obstacles: Callable[[], list[str]] = list
+        self, lock: tuple[Any, Any], timeout: float | None, own_reasons: Callable[[], list[str]] = list
     ) -> AbstractAsyncContextManager[None]:
         what = f"the lock of {lock[0]!r}"
-        return self._names.deadline(what, timeout, lambda: own_obstacles() + self._locks.obstacles())
+        return self._names.deadline(what, timeout, lambda: own_reasons() + self._locks.wait_reasons())
 
 
 def _method(resolve: ResolveName | ResolveFunction) -> Any:

@@ -64,7 +64,7 @@ class Contacts:
                 self._checked = entry
             return self._unjoined is None
 
-    def obstacles(self) -> list[str]:
+    def wait_reasons(self) -> list[str]:
         """For the text of a timeout."""
         if self._unjoined is not None:
             return [f"the contact {self._unjoined} has not joined its own cluster: see its log"]
@@ -92,7 +92,7 @@ class Contacts:
         replies: dict[Atom, Any] = {}
         pause = 0.0
         while True:
-            asks = {node: self._requests.ask_directly(node, JOINED, is_patient=True) for node in nodes}
+            asks = {node: self._requests.ask_directly(node, JOINED, outlasts_silence=True) for node in nodes}
             replies.update(zip(asks, await asyncio.gather(*asks.values()), strict=True))
             nodes = [node for node in nodes if replies[node] is None and self._may_answer(node)]
             if not nodes:

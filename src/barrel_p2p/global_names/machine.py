@@ -95,7 +95,7 @@ class GlobalNames:
         """Why Erlang nodes can't be joined."""
         return list(self._joins.unsupported.values())
 
-    def obstacles(self, now: float) -> list[str]:
+    def wait_reasons(self, now: float) -> list[str]:
         """What keeps users of this node waiting, for the text of an error."""
         core, lock = self._core, self._core.locks.get(GLOBAL)
         silent = [node for node, since in core.silent.items() if now - since >= SILENT_SECONDS]

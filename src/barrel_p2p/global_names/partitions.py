@@ -9,8 +9,8 @@ the one that reports. A living Erlang node reports the loss of this node itself,
 dead one. A report of ours would only make the others leave a healthy Erlang node. So this node only reports the loss of
 nodes of this library. At least one of two nodes that lose each other still reports it.
 
-OTP's nodes believe every report that others pass on, so any member could part any two nodes. A node that is connected
-reports its losses here itself. So others are only believed about nodes that this one has just lost or left.
+OTP's nodes trust every report that others pass on, so any member could part any two nodes. A node that is connected
+reports its losses here itself. So others are trusted only about nodes that this one has just lost or left.
 In rare cases a node then misses a report, and partitions do overlap.
 
 A member may also lie about itself, or really disconnect from one node after the other. So after ``MAX_PARTINGS`` this

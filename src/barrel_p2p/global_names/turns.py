@@ -68,7 +68,7 @@ class _Block(Struct, eq=False):
             return False
         return self.task is asyncio.current_task() or term_key(lock[1]) == term_key(self.lock[1])
 
-    def obstacles(self) -> list[str]:
+    def wait_reasons(self) -> list[str]:
         """For the text of a timeout."""
         if not self.awaits_turn:
             return []
@@ -152,7 +152,7 @@ class Transaction(Struct, frozen=True):
         check_lock(self.lock)
         block = self.turns.line_up(self.lock)
         try:
-            async with self.deadline(block.obstacles):
+            async with self.deadline(block.wait_reasons):
                 await self.turns.enter(block, self.nodes)
         except BaseException:
             self.turns.leave(block)

@@ -57,9 +57,9 @@ class UserLocks:
         """A timeout without a deadline, which the loss of a lock can let expire."""
         return self._context.timeout(None)
 
-    def obstacles(self) -> list[str]:
+    def wait_reasons(self) -> list[str]:
         """For the text of a timeout."""
-        return self._contacts.obstacles()
+        return self._contacts.wait_reasons()
 
     async def acquire(self, lock: LockId, nodes: list[Atom] | None, retries: int | None) -> bool:
         self._own_locks()
@@ -67,7 +67,7 @@ class UserLocks:
             await self._joining.status.settled()
         pause = 0.0
         failures = 0
-        while not await self._try(lock, nodes, is_patient=retries is None):
+        while not await self._try(lock, nodes, waits_for_cluster=retries is None):
             failures += 1
             if retries is not None and failures > retries:
                 return False
@@ -106,14 +106,14 @@ class UserLocks:
                     request.abandon()
             await wait_for(list(requests.values()), None)
 
-    async def _try(self, lock: LockId, nodes: list[Atom] | None, *, is_patient: bool) -> bool:
+    async def _try(self, lock: LockId, nodes: list[Atom] | None, *, waits_for_cluster: bool) -> bool:
         """Set the lock on all nodes or on none. As in OTP, a node that is down doesn't count."""
         locks = self._own_locks()
         key = term_key(lock)
         asked: set[Atom] = set()
         try:
             if nodes is None:
-                is_set = await self._ask_cluster(lock, asked, is_patient=is_patient)
+                is_set = await self._ask_cluster(lock, asked, waits_for_cluster=waits_for_cluster)
             else:
                 is_set = await self._ask_all(lock, lambda: set(nodes), asked)
             self._own_locks()  # The process may have ended meanwhile.
@@ -126,17 +126,17 @@ class UserLocks:
         await self.wait(undone)
         return is_set
 
-    async def _ask_cluster(self, lock: LockId, asked: set[Atom], *, is_patient: bool) -> bool:
+    async def _ask_cluster(self, lock: LockId, asked: set[Atom], *, waits_for_cluster: bool) -> bool:
         """A client that loses its last neighbour may miss members. So it finds another one, and asks all again.
 
         Args:
-            is_patient: Wait while the node has no cluster. Otherwise that fails the attempt.
+            waits_for_cluster: Wait while the node has no cluster. Otherwise that fails the attempt.
         """
         status, attachment = self._joining.status, self._joining.attachment
         while True:
             if status.state is JoinState.ISOLATED:
                 await status.settled()
-            if not is_patient and attachment.is_seeking:
+            if not waits_for_cluster and attachment.is_seeking:
                 return False
             await attachment.wait_to_ask()
             losses = status.isolations

@@ -173,5 +173,5 @@ class GroupsService(NodeService):
         return bool(ours)
 
     async def tell_withdrawal(self, peers: Sequence[Atom]) -> None:
-        """Tell connected nodes directly that our processes have left. A broadcast may take detours."""
+        """Tell connected nodes directly that our processes have left. A broadcast may take several hops."""
         await self._replica.send_in_steps(peers, self._state.entries.own_entries())

@@ -21,7 +21,7 @@ from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import StoreError
 from barrel_p2p.maps.disk import MapFile
-from barrel_p2p.replication.driver import STOP_PATIENCE_S
+from barrel_p2p.replication.driver import STOP_PEER_TIMEOUT_S
 from barrel_p2p.replication.replica_events import Outcome
 from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.shown import printable
@@ -67,7 +67,7 @@ class FileChecks(PeerListener):
         self._asks[member, number] = answer
         try:
             self._context.send(member, SERVICE, (Atom("check"), name, number))
-            async with self._context.timeout(STOP_PATIENCE_S):
+            async with self._context.timeout(STOP_PEER_TIMEOUT_S):
                 return await answer
         except TimeoutError:  # After a pause of this node, the answer and the timeout come in the same turn.
             if not answer.cancelled():
@@ -108,7 +108,7 @@ class FileChecks(PeerListener):
     async def _answer_when_written(self, asker: Atom, number: int, file: MapFile) -> None:
         """A disk that hangs may still take the writes, so that is no refusal."""
         try:
-            async with self._context.timeout(STOP_PATIENCE_S):
+            async with self._context.timeout(STOP_PEER_TIMEOUT_S):
                 await file.complete()
         except StoreError as error:
             self._answer(asker, number, printable(str(error))[:MAX_ERROR])

@@ -78,7 +78,7 @@ class Flushing:
         self._lock = asyncio.Lock()
         self._passes = 0  # that have begun
         self._confirmed_pass = 0  # the latest one that has succeeded
-        self._obstacle = ""  # what the latest pass has waited for
+        self._wait_reason = ""  # what the latest pass has waited for
 
     def inherit(self, entry: Entry) -> None:
         """Count a write of an earlier opening as unconfirmed."""
@@ -137,7 +137,7 @@ class Flushing:
                 while self.written and self._confirmed_pass <= earlier_passes and not self._replica.is_closed:
                     await self._make_pass()
         except TimeoutError:
-            text = f"no member has confirmed the writes to the map {self._name} within {timeout} s: {self._obstacle}"
+            text = f"no member has confirmed the writes to the map {self._name} within {timeout} s: {self._wait_reason}"
             raise FlushError(text, "timeout") from None
 
     async def _make_pass(self) -> None:
@@ -167,7 +167,7 @@ class Flushing:
         """Remove the buckets that a member confirms. Some stay if the program has replaced a refused write."""
         delay = 0.0
         while not self._replica.is_closed:
-            self._obstacle = self._syncing.status.why_looking()
+            self._wait_reason = self._syncing.status.wait_reason()
             await self._syncing.learn_holders(self._name, self._replica)
             if self._own_file is not None and self._is_only_member():
                 return await self._confirm_by_own_file(self._own_file, pending)
@@ -177,7 +177,7 @@ class Flushing:
             for member in sorted(self._syncing.sources.members(self._name), key=self._files.late.__contains__):
                 if refusing is not None and not self._syncing.sources.is_near(member):
                     continue  # Members have the same options, so one more refusal isn't worth a dial.
-                self._obstacle = f"{member} doesn't answer, or its disk hangs"
+                self._wait_reason = f"{member} doesn't answer, or its disk hangs"
                 with self._syncing.waiting_for(member):
                     outcome = await self._ask(member, pending, removals)
                 if not pending:
@@ -192,7 +192,7 @@ class Flushing:
             if refusing is not None:
                 return self._raise_refusal(refusing, pending)
             if disk_failure is not None:
-                self._obstacle = disk_failure
+                self._wait_reason = disk_failure
                 if not silent:
                     text = f"no member has confirmed the writes to the map {self._name}: {disk_failure}"
                     raise FlushError(text, "refused")
@@ -204,7 +204,7 @@ class Flushing:
             await self._syncing.wait_for_change(self._name, self._replica, delay)
 
     async def _confirm_by_own_file(self, file: MapFile, pending: Pending) -> None:
-        self._obstacle = "the disk of this node is slow, or hangs"
+        self._wait_reason = "the disk of this node is slow, or hangs"
         try:
             await file.complete()
             await file.sync()

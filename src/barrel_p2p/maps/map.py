@@ -326,7 +326,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         was_missed = index in self._missed or len(self._missed) >= MAX_MISSED
         if was_missed and index not in self._view and not (self._trusts_file or self._syncing.is_alone(self.name)):
             status = self._syncing.status
-            cause = f". So far, {status.why_looking()}" if status.is_looking else ""
+            cause = f". So far, {status.wait_reason()}" if status.awaits_cluster else ""
             raise NotSynced(
                 f"the map {self.name} has not caught up, so {shown(key)} may only seem missing, and this write could "
                 f"overwrite the value of another node. Open the map with aopen, or call `await m.synced()` first{cause}"

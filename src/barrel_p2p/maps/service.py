@@ -52,7 +52,7 @@ log = logging.getLogger("barrel_p2p.maps")
 ANTI_ENTROPY_MS: Final = 30_000  # as in the Erlang library
 MAX_VALUE_BYTES: Final = 1 << 20  # each value travels through every node in one piece
 AOPEN_S: Final = 10.0  # as long as a client waits for its contacts
-LOOK_S: Final = 1.0  # for the list of the files; well below the time that a backup waits for a node
+LIST_TIMEOUT_S: Final = 1.0  # for the list of the files, well below the time that a backup waits for a node
 LAST_WRITES_S: Final = 4.0  # for what processes write as they end; a part of ``CLOSING_S`` in ``node/stop/steps.py``
 
 #: The reasons for which a copy refuses the entries of other nodes.
@@ -137,7 +137,7 @@ class MapsService(NodeService):
         self._has_closed_a_map = False
         self.syncing = copies.syncing
         self.file_checks = FileChecks(context, self._find_file)
-        self._looking: asyncio.Task[None] | None = None  # at the folder of the maps
+        self._listing: asyncio.Task[None] | None = None  # It reads the folder of the maps.
         self._stored = self._list_files()
         self.deletions = Deletions(context, membership, self._holders)
         self.is_stopped = False
@@ -214,7 +214,7 @@ class MapsService(NodeService):
                 opened._inherit(undelivered)
         finally:
             del self._opening[name]
-            if name not in self.opened or not (self.status.is_looking or self.syncing.sources.of(name)):
+            if name not in self.opened or not (self.status.awaits_cluster or self.syncing.sources.of(name)):
                 self._stop_awaiting(name)
 
     def _as_copy(self, opened: ReplicatedMap, options: MapOptions) -> Copy:
@@ -305,15 +305,15 @@ class MapsService(NodeService):
             raise OSError(*self._stored.args)
         return sorted(self._stored - set(map(stored_name, self.persistent())))
 
-    async def look_at_disk(self) -> None:
+    async def refresh_file_list(self) -> None:
         """Let ``only_on_disk`` see what an operator has done to the files. A disk that hangs changes nothing."""
-        if self._looking is None or self._looking.done():
-            self._looking = start_task(self._look(), self._context.runtime.loop)
+        if self._listing is None or self._listing.done():
+            self._listing = start_task(self._refresh_file_list(), self._context.runtime.loop)
         with suppress(TimeoutError):
-            async with self._context.timeout(LOOK_S):
-                await asyncio.wait([self._looking])
+            async with self._context.timeout(LIST_TIMEOUT_S):
+                await asyncio.wait([self._listing])
 
-    async def _look(self) -> None:
+    async def _refresh_file_list(self) -> None:
         with closing(self._context.disk.worker()) as worker:
             stored = await worker.run_unflushed(self._list_files)
         self._stored = stored if isinstance(stored, OSError) else stored | set(map(stored_name, self.persistent()))
@@ -356,7 +356,7 @@ class MapsService(NodeService):
     async def _catch_up(self, opened: ReplicatedMap) -> None:
         """Each new copy does this, so that later ones can rely on it, and needn't ask every holder."""
         name = opened.name
-        await self.status.wait(lambda: not self.status.is_looking)
+        await self.status.wait(lambda: not self.status.awaits_cluster)
         try:
             async with self._context.timeout(CATCH_UP_S):
                 await opened._catch_up(self.syncing.catch_up)
@@ -384,7 +384,7 @@ class MapsService(NodeService):
         return not self._awaited
 
     def unready_reasons(self) -> list[str]:
-        return [f"the map {name} is catching up" for name in self._awaited if not self.status.is_looking]
+        return [f"the map {name} is catching up" for name in self._awaited if not self.status.awaits_cluster]
 
     # --- other nodes --------------------------------------------------------------------------------------------------
 
@@ -423,7 +423,7 @@ class MapsService(NodeService):
 
     async def stop(self) -> None:
         try:
-            await cancel_and_wait(self._looking, *self._catching_up.values(), *self._insisting.values())
+            await cancel_and_wait(self._listing, *self._catching_up.values(), *self._insisting.values())
             await self._erlang_copies.stop()
             await self._copies.drain(LAST_WRITES_S)
         finally:

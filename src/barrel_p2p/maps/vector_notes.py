@@ -76,7 +76,7 @@ class VectorNotes:
 
     def changes(self) -> Notes:
         """The notes of an open file that differ from those written last."""
-        vector: dict[Atom, Any] = self._state.recent_testimony(self._context.wall_ms())
+        vector: dict[Atom, Any] = self._state.recent_vector(self._context.wall_ms())
         if any(archive.sums for archive in self._archives.values()):
             vector[SPLIT] = True
         return [(VECTOR_NOTE, self._codec.encode(vector)), *self._changed_days()]

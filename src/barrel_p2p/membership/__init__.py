@@ -4,7 +4,7 @@ The modules that each kind of news passes:
 
     a heartbeat:      heartbeats (with packing) > node_leases > evidence > table > the watchers of service
     a silent path:    path_checks > evidence > table > relays and repairs (the ways around it)
-    a stop:           farewell > node_leases
+    a stop:           stop_notices > node_leases
     this node's own:  own_lease
     Erlang members:   erlang/leases > evidence > table
     shared tables:    owned_map > reaper (ends entries with their owner's run)

@@ -1,7 +1,7 @@
 """Each node states where it listens, and its heartbeats carry that. So only a contact needs a known port.
 
-An address belongs to one run of a node. It counts once that run has the lease, and ends with a goodbye or the next run.
-After a death it stays for as long as the node is remembered or redialled, because the node may only be cut off.
+An address belongs to one run of a node. It counts once that run has the lease, and ends with a stop notice or the next
+run. After a death it stays for as long as the node is remembered or redialled, because the node may only be cut off.
 
 Only the packed heartbeats between neighbours have addresses (``packing.py``). A lease may also come without one: in a
 copy, in a broadcast, or through an older node. So addresses have an order of their own, and the greatest one counts.

@@ -19,34 +19,34 @@ from barrel_p2p.term.types import Atom
 BACKLOG: Final = 4096
 
 
-class _Look(Struct, frozen=True):
+class _Sample(Struct, frozen=True):
     connection: Connection
     received: int
-    heard_at: float  # of the first look, or of the last one that found a backlog
+    heard_at: float  # of the first check, or of the last one that found a backlog
 
 
 class Arrivals:
     """Watches the connections to neighbours while their heartbeats are late.
 
     Args:
-        patience_s: For how long a neighbour counts as alive only because this node doesn't read from it.
+        timeout_s: For how long a neighbour counts as alive only because this node doesn't read from it.
     """
 
-    def __init__(self, *, patience_s: float) -> None:
-        self._patience_s = patience_s
-        self._looks: dict[Atom, _Look] = {}  # until the next ``look``
+    def __init__(self, *, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
+        self._samples: dict[Atom, _Sample] = {}  # until the next ``check``
 
-    def look(self, late: Mapping[Atom, Connection], now: float) -> list[Atom]:
+    def check(self, late: Mapping[Atom, Connection], now: float) -> list[Atom]:
         """Return the neighbours whose silence proves nothing. All that aren't ``late`` are forgotten."""
-        before, self._looks = self._looks, {}
+        before, self._samples = self._samples, {}
         alive = []
         for peer, connection in late.items():
             received = connection.arrived
             last = before.get(peer)
             if last is None or last.connection is not connection:
-                last = _Look(connection, received, now)
+                last = _Sample(connection, received, now)
             has_backlog = received - last.received >= BACKLOG
-            self._looks[peer] = _Look(connection, received, now if has_backlog else last.heard_at)
-            if has_backlog or (not connection.is_reading and now - last.heard_at < self._patience_s):
+            self._samples[peer] = _Sample(connection, received, now if has_backlog else last.heard_at)
+            if has_backlog or (not connection.is_reading and now - last.heard_at < self._timeout_s):
                 alive.append(peer)
         return alive

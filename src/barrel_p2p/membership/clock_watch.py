@@ -4,7 +4,7 @@ Three things depend on the wall time:
 
 - Nodes refuse each other when they connect if their clocks differ by more than a minute.
 - Writes to maps and the registry are stamped with it. Stamps that are more than a day ahead are refused.
-- A node that says it is alive is not believed if its clock is too far ahead.
+- A node that says it is alive is ignored if its clock is too far ahead.
 
 Stamps only grow. So a clock that was far ahead for a while has an effect even after it was set right.
 """
@@ -25,7 +25,7 @@ JUMP_MS: Final = hlc.MAX_AHEAD_MS  # The threshold for a clock jump: a minute, l
 
 
 class ClockWatch:
-    """Compares the clocks of this node whenever ``look`` is called.
+    """Compares the clocks of this node whenever ``check`` is called.
 
     Args:
         name: The name of this node.
@@ -35,10 +35,10 @@ class ClockWatch:
     def __init__(self, name: Atom, clock: hlc.Clock) -> None:
         self._name = name
         self._clock = clock
-        self._offset_ms: int | None = None  # of wall time from the monotonic one, at the last look
+        self._offset_ms: int | None = None  # of wall time from the monotonic one, at the last check
         self._ahead = False  # which was logged
 
-    def look(self, *, monotonic_s: float, wall_ms: int) -> None:
+    def check(self, *, monotonic_s: float, wall_ms: int) -> None:
         offset_ms = wall_ms - int(monotonic_s * 1000)
         moved_ms = 0 if self._offset_ms is None else offset_ms - self._offset_ms
         self._offset_ms = offset_ms

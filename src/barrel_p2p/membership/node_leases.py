@@ -18,7 +18,7 @@ number for that neighbour. The real heartbeats have greater numbers, because the
 
 Erlang neighbours don't pass these heartbeats on. A node that has such a neighbour therefore also broadcasts, once per
 heartbeat of its own, what it heard from Python neighbours. In a cluster with Erlang nodes, every node also broadcasts
-when it gets a new neighbour. Otherwise a node broadcasts only when it stops (``Goodbye``).
+when it gets a new neighbour. Otherwise a node broadcasts only when it stops (``StopNotice``).
 
 Departures from ``erlang/leases.py``:
 
@@ -36,7 +36,8 @@ Departures from ``erlang/leases.py``:
   only when a greater one follows. A living node whose clock is behind sends that, and a dead one doesn't.
 - A connection that was cut delivers its backlog. So a dead node returns only by a heartbeat whose number has grown by
   more than the time since its death. If its clock was set back, it returns with the next heartbeat.
-- Only a node itself says goodbye. A lease that has run out is passed on as ``RUN_OUT_MS``, which revives nobody.
+- Only a node itself issues its stop notice. A lease that has run out is passed on as ``RUN_OUT_MS``, which revives
+  nobody.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ REMEMBER_CLIENT_MS: Final = 30_000  # How long a dead client is remembered: thre
 #: A creation has 32 bits. This bit above them marks the heartbeats of a ``barrel`` command whose name doesn't show
 #: what it is. The mark arrives with the lease, so the command never owns a key.
 COMMAND: Final = 1 << 32
-RUN_OUT_MS: Final = 1  # The time left in the heartbeat of a lease that has run out, because 0 would be a goodbye.
+RUN_OUT_MS: Final = 1  # The time left in the heartbeat of a lease that has run out, because 0 is a stop notice.
 
 Heartbeat = tuple[int, int, int]
 """The number, the milliseconds that are left of the lease, and the creation."""
@@ -98,7 +99,7 @@ class Vouched(Struct, frozen=True):
     node: Atom
 
 
-class Goodbye(Struct, frozen=True):
+class StopNotice(Struct, frozen=True):
     """This node stops, so its lease ends now."""
 
 
@@ -108,7 +109,7 @@ class _Lease(Struct):
     creation: int
     told_by: Atom | None = None  # the neighbour that told us this number
     longest_ms: int = 0  # that a heartbeat of this creation had left; nodes can differ in ``lease_ms``
-    has_stopped: bool = False  # the last heartbeat was a goodbye
+    has_stopped: bool = False  # the last heartbeat was a stop notice
     backlog_at_ms: int | None = None  # when the first outdated heartbeat since its death arrived, by ``_ran_ms``
 
 
@@ -155,7 +156,7 @@ class NodeLeases(LeaseTable):
         return node in self._leases
 
     def has_stopped(self, node: Atom) -> bool:
-        """Whether the node has ended its lease by a goodbye."""
+        """Whether the node has ended its lease by a stop notice."""
         lease = self._leases.get(node)
         return lease is not None and lease.has_stopped
 
@@ -206,7 +207,7 @@ class NodeLeases(LeaseTable):
 
     # --- writing ------------------------------------------------------------------------------------------------------
 
-    def write(self, operation: Tick | Heard | Vouched | Goodbye, wall_ms: int) -> Applied:
+    def write(self, operation: Tick | Heard | Vouched | StopNotice, wall_ms: int) -> Applied:
         match operation:
             case Tick():
                 return self._tick(operation, wall_ms)
@@ -214,14 +215,14 @@ class NodeLeases(LeaseTable):
                 return self._merge(heartbeats, wall_ms, self._to_broadcast, peer)
             case Vouched(node):
                 return self._vouch(node, wall_ms)
-            case Goodbye():
+            case StopNotice():
                 self._own.left_ms = 0
                 self._own.has_stopped = True
                 self._renewed[self._node] = None  # a broadcast may have to pass through a node that stops as well
                 return Applied(broadcast=[self._beat(wall_ms)])
 
     def _vouch(self, node: Atom, wall_ms: int) -> Applied:
-        """Give the lease as much time as leaves it late, so that the next look finds it again."""
+        """Give the lease as much time as leaves it late, so that the next check finds it again."""
         if not self.is_late(node):
             return Applied()
         lease = self._leases[node]
@@ -257,8 +258,8 @@ class NodeLeases(LeaseTable):
             self._renewed[node] = None
             self.urgent = True
 
-    def goodbyes(self) -> dict[Atom, Heartbeat]:
-        """The goodbyes of the nodes that may still have a lease elsewhere, including our own."""
+    def stop_notices(self) -> dict[Atom, Heartbeat]:
+        """The stop notices of the nodes that may still have a lease elsewhere, including our own."""
         leases = self._leases.items()
         stopped = [node for node, lease in leases if lease.has_stopped and -lease.left_ms <= lease.longest_ms]
         return self._heartbeats_of(stopped)
@@ -436,7 +437,7 @@ def is_heartbeat(term: object) -> bool:
 
 
 def _needs_correction(heartbeat: Heartbeat, dead: _Lease) -> bool:
-    """Whether its sender has missed a goodbye, or its node must continue above the number of a former run.
+    """Whether its sender has missed a stop notice, or its node must continue above the number of a former run.
 
     The node refuses a number that is more than a day ahead of its clock. To repeat such a number would only remind
     nodes that have forgotten it.

@@ -580,7 +580,7 @@ class OwnedMap:
         return node != self._node and self._alive(node) and node not in self._hidden
 
     def _deltas_of(self, wanted: Callable[[Atom], bool]) -> Iterator[Any]:
-        """The entries of some nodes, tombstones first. A look at each entry would block the event loop."""
+        """The entries of some nodes, tombstones first. A scan of all entries would block the event loop."""
         entries = [entry for entry in self.state.map.removals if wanted(entry.key[1])]
         for node in filter(wanted, self._index.of_node):
             entries += self.of_node(node).values()

@@ -30,7 +30,7 @@ NAME: Final = Atom(Feature.PATH_CHECKS.value)
 PING: Final = Atom("ping")
 PONG: Final = Atom("pong")
 
-PATIENCE_S: Final = 0.5  # How long a service waits before its path is checked. Most answers come much sooner.
+CHECK_AFTER_S: Final = 0.5  # How long a service waits before its path is checked. Most answers come much sooner.
 PROBE_S: Final = 1.5  # The timeout of a ping: five round trips around the world.
 PONG_S: Final = 10.0  # The default lease. A path that takes longer is of no use for heartbeats either.
 TICK_BYTES: Final = 16  # So few bytes aren't a message. Over TCP, a thread sends ticks for a node that hangs.
@@ -51,7 +51,7 @@ class PathChecks:
         self._context = context
         self._report = report
         self._probes = Timers(context)  # by peer
-        self._patience = Timers(context)  # by peer
+        self._delays = Timers(context)  # by peer
         self._waiters: dict[Atom, int] = {}  # until the last wait ends
         # An entry stays until the check ends.
         self._silent: dict[Atom, _Reading] = {}  # of connected peers. Their pings are still under way.
@@ -78,13 +78,13 @@ class PathChecks:
     def waiting_for(self, peer: Atom) -> Iterator[None]:
         """Keep the record of a peer's path up to date for as long as the block waits."""
         add_count(self._waiters, peer, 1)
-        self._patience.ensure(peer, PATIENCE_S, self._check_awaited, peer)
+        self._delays.ensure(peer, CHECK_AFTER_S, self._check_awaited, peer)
         try:
             yield
         finally:
             add_count(self._waiters, peer, -1)
             if peer not in self._waiters:
-                self._patience.cancel(peer)
+                self._delays.cancel(peer)
 
     def heard(self, peer: Atom) -> None:
         """A message of a peer has arrived."""
@@ -108,7 +108,7 @@ class PathChecks:
     async def stop(self) -> None:
         self._is_stopped = True
         self._probes.close()
-        self._patience.close()
+        self._delays.close()
         await cancel_and_wait(*self._calls)
 
     def _ping(self, peer: Atom) -> None:
@@ -130,13 +130,13 @@ class PathChecks:
             self._context.send(channel.name, NAME, PONG, urgency=Urgency.ALWAYS)
 
     def _check_awaited(self, peer: Atom) -> None:
-        self._patience.start(peer, PATIENCE_S, self._check_awaited, peer)
+        self._delays.start(peer, CHECK_AFTER_S, self._check_awaited, peer)
         self.check(peer)
 
     def _conclude(self, peer: Atom, before: _Reading) -> None:
         if self._has_answered(peer, before):
             self._report(peer, True)
-        elif self._context.now() - before.at > PROBE_S + PATIENCE_S:
+        elif self._context.now() - before.at > PROBE_S + CHECK_AFTER_S:
             self.check(peer)  # this node has paused, so the fault may be its own
         else:
             if before.channel is not None:

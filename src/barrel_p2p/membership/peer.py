@@ -33,7 +33,7 @@ class State(Enum):
     UNKNOWN = auto()  # It has had no lease here. It may be joining, or be no part of the cluster.
     ALIVE = auto()
     DEAD = auto()  # Its lease has run out. It may return.
-    ENDED = auto()  # It has said goodbye, or a later run has appeared.
+    ENDED = auto()  # It has sent a stop notice, or a later run has appeared.
 
 
 class PathState(Enum):

@@ -15,7 +15,7 @@ from barrel_p2p.term.types import Atom
 
 
 async def pull(membership: Membership, replica: ReplicaDriver, node: Atom) -> Outcome:
-    """Merge what a node has, directly or by a detour. The pull fails as soon as the node is gone."""
+    """Merge what a node has, directly or through a relay. The pull fails as soon as the node is gone."""
     return await _pull_until(membership.table.is_gone, membership, replica, node)
 
 
@@ -65,7 +65,7 @@ async def _pull(membership: Membership, replica: ReplicaDriver, node: Atom, chan
 
 
 def _relay_to(membership: Membership, node: Atom) -> Atom | None:
-    """A node whose heartbeats are late is sick itself, so a detour would only hold up the next pulls."""
+    """A node whose heartbeats are late is sick itself, so a relay would only hold up the next pulls."""
     peer = membership.table[node]
     if not peer.is_alive or peer.runs_erlang or peer.dial_failure == "refuses" or membership.is_late(node):
         return None

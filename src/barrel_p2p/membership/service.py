@@ -22,16 +22,16 @@ from barrel_p2p.membership.arrivals import Arrivals
 from barrel_p2p.membership.clock_watch import ClockWatch
 from barrel_p2p.membership.erlang.leases import HEARTBEAT_MS, ErlangLeases, Heartbeat
 from barrel_p2p.membership.evidence import Evidence
-from barrel_p2p.membership.farewell import Farewell
 from barrel_p2p.membership.heartbeats import HeartbeatExchange
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
-from barrel_p2p.membership.node_leases import Goodbye, Heard, NodeLeases, Tick, Vouched
+from barrel_p2p.membership.node_leases import Heard, NodeLeases, StopNotice, Tick, Vouched
 from barrel_p2p.membership.own_lease import OwnLease
 from barrel_p2p.membership.owned_map import EntryChanged, OwnedMap, PythonTable, TableOptions
 from barrel_p2p.membership.path_checks import PathChecks
 from barrel_p2p.membership.peer import DialFailure, OnRun, PathState, Peer, PeerChanged, State, Watcher
 from barrel_p2p.membership.relays import Relays
 from barrel_p2p.membership.repairs import OverlayRepairs
+from barrel_p2p.membership.stop_notices import StopNotices
 from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.overlay.hyparview.events import Notification, PeerReturned, PeerUp
 from barrel_p2p.overlay.service import Overlay
@@ -51,8 +51,8 @@ ERLANG_LEASES: Final = Atom("barrel_p2p_members_replica")
 TICKS: Final = 10  # The ticks per lease. Every second tick sends a heartbeat, so a lease spans five of them.
 NEIGHBOUR_DELAY_S: Final = 0.05  # The delay of the heartbeat that greets the nodes behind a new neighbour.
 URGENT_PAUSE_S: Final = 0.05  # The interval between urgent heartbeats, so that joins share one.
-GOODBYE_PAUSE_S: Final = 0.01  # The poll interval while the goodbye is being sent.
-GOODBYE_LOOKS: Final = 20
+NOTICE_POLL_S: Final = 0.01  # The poll interval while the stop notice is being sent.
+NOTICE_POLLS: Final = 20
 SWEEP_S: Final = 30.0  # The interval between searches for records that can go.
 OVERDUE_TICKS: Final = 2.5  # A neighbour's heartbeat is due after two ticks. After this time its path is checked.
 SILENT_TICKS: Final = 3  # A node that has heard no member for this time asks their transports.
@@ -114,12 +114,12 @@ class Membership(PeerListener, NodeService):
         self.relays: Final = Relays(context, overlay, self.table)
         self.on_erlang_disconnect: Final[list[Callable[[Atom, Atom], None]]] = []
         self._repairs = OverlayRepairs(overlay, self.table, self._node_leases.is_at_risk, context.rng)
-        self._farewell = Farewell(context, self._node_leases, self.table)
+        self._stop_notices = StopNotices(context, self._node_leases, self.table)
         self.addresses: Final = Addresses(context, overlay, self.table, self._node_leases, self._address_changed)
         self._clock_watch = ClockWatch(context.name, replication.clock)
         self._instance = replication.open(NODE_LEASES, self._node_leases, notify=self._changed)
         self._erlang_instance = replication.open(ERLANG_LEASES, self._erlang_leases, notify=self._changed)
-        self._arrivals = Arrivals(patience_s=context.options.net_ticktime_ms / 1000)
+        self._arrivals = Arrivals(timeout_s=context.options.net_ticktime_ms / 1000)
         self._broadcasts = overlay.broadcasts
         self._broadcasts.set_urgent(NODE_LEASES, True)
         self._broadcasts.set_urgent(ERLANG_LEASES, True)
@@ -218,14 +218,14 @@ class Membership(PeerListener, NodeService):
         is_member = self.table.has_other_members and not (self._context.is_client or self._replication.has_left)
         if not (neighbours or is_member):
             return
-        # The goodbye follows the last messages of the other services.
+        # The stop notice follows the last messages of the other services.
         self._broadcasts.set_urgent(NODE_LEASES, False)
-        self._instance.write(Goodbye())
+        self._instance.write(StopNotice())
         self._send_heartbeats(Urgency.NONE)
         if is_member:
-            await self._farewell.hand_over(neighbours)
-        for _ in range(GOODBYE_LOOKS):
-            await self._context.sleep(GOODBYE_PAUSE_S)
+            await self._stop_notices.hand_over(neighbours)
+        for _ in range(NOTICE_POLLS):
+            await self._context.sleep(NOTICE_POLL_S)
             channels = [self._context.channel(peer) for peer in neighbours if self.table[peer].is_responsive]
             if not any(channel is not None and channel.connection.queued for channel in channels):
                 break
@@ -295,7 +295,7 @@ class Membership(PeerListener, NodeService):
         self._period = period
         self._tick_due = self._next_tick(begins_period=half == 0)
         self._timers.start_at("tick", self._tick_due, self._tick)
-        self._clock_watch.look(monotonic_s=self._context.now(), wall_ms=self._context.wall_ms())
+        self._clock_watch.check(monotonic_s=self._context.now(), wall_ms=self._context.wall_ms())
         self._vouch()
         self._hear_erlang_neighbours()
         self.own_lease.ticked(self._context.now(), beat=beat)
@@ -318,7 +318,7 @@ class Membership(PeerListener, NodeService):
             for peer in self._replication.neighbours
             if self.is_late(peer) and (channel := self._context.channel(peer)) is not None
         }
-        for peer in self._arrivals.look(late, self._context.now()):
+        for peer in self._arrivals.check(late, self._context.now()):
             self.own_lease.heard(peer, self._context.now())
             if not self._node_leases.knows(peer):
                 self._erlang_leases.vouch(peer, wall_ms)
@@ -430,7 +430,7 @@ class Membership(PeerListener, NodeService):
 
     def _received(self, channel: Channel, heartbeats: object) -> None:
         self._instance.write(Heard(heartbeats, channel.name))
-        self._farewell.heard_from(channel.name)
+        self._stop_notices.heard_from(channel.name)
         self._heard_at[channel.name] = self._context.now()
         self.paths.heard(channel.name)
         self.own_lease.heard(channel.name, self._context.now())
@@ -462,7 +462,7 @@ class Membership(PeerListener, NodeService):
             self._heartbeats.find_address(change.node)
             self.addresses.lease_changed()
         self._pass_on_urgent()
-        self._farewell.leases_changed()
+        self._stop_notices.leases_changed()
         self._changes.extend(changes)
         if self._reporting or not self._changes:
             return
@@ -547,5 +547,5 @@ def _log_lease(change: PeerChanged) -> None:
         log.log(routine_level(peer.name), "%s has stopped", peer.name, extra={"peer": peer.name})
     else:
         level = logging.INFO if peer.is_client else logging.WARNING
-        text = "%s counts as dead: its lease has ended without a goodbye"
+        text = "%s counts as dead: its lease has ended without a stop notice"
         log.log(level, text, peer.name, extra={"peer": peer.name})

@@ -22,8 +22,9 @@ class MemberChange:
     node: Atom
     """The name of the member."""
     status: Literal["joined", "left", "failed"]
-    """``"joined"`` for a living member. ``"left"`` if the member has said goodbye. ``"failed"`` if its lease has ended,
-    or if it has restarted, without a goodbye. A failed member may only be cut off, and joins again when it returns."""
+    """``"joined"`` for a living member. ``"left"`` if the member has sent a stop notice. ``"failed"`` if its lease
+    has ended, or if it has restarted, without a stop notice. A failed member may only be cut off, and joins again when
+    it returns."""
 
 
 class MemberWatches(NodeService):

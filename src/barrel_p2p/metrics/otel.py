@@ -2,7 +2,7 @@
 
 Counters and gauges are observable: OpenTelemetry calls back when a reader collects them, from the reader's own thread.
 Only the thread of the node's event loop may read the node. So that thread reads all instruments once for each
-collection. If the loop is blocked for ``PATIENCE`` seconds, the last values are reported again.
+collection. If the loop is blocked for ``LOOP_TIMEOUT_S`` seconds, the last values are reported again.
 
 Histograms get each value at once. Errors of a provider, a reader or an exporter are logged once.
 """
@@ -31,7 +31,9 @@ log = logging.getLogger("barrel_p2p.metrics")
 
 Provider = Callable[[], object]  # returns the meter provider; the program may set the global one later
 
-PATIENCE: Final = 1.0  # seconds that a reader's thread waits for the event loop: far below a reader's usual timeout
+LOOP_TIMEOUT_S: Final = (
+    1.0  # seconds that a reader's thread waits for the event loop: far below a reader's usual timeout
+)
 FRESH: Final = 0.2  # seconds in which requests belong to one collection: it asks for all instruments in a row
 
 
@@ -188,7 +190,7 @@ class _Readings:
         with suppress(RuntimeError):  # the loop has just been closed
             loop.call_soon_threadsafe(self._read)
             loop.call_soon_threadsafe(done.set)
-            done.wait(PATIENCE)
+            done.wait(LOOP_TIMEOUT_S)
 
     def _read(self) -> None:
         self._last = self._telemetry.metrics()

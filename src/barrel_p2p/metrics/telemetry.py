@@ -85,7 +85,7 @@ class Telemetry:
         self._sources: dict[Instrument, Source] = {}
         self.listeners: Final[list[Listener]] = []
         self._failed: set[object] = set()
-        self._looks: asyncio.TimerHandle | None = None
+        self._lag_timer: asyncio.TimerHandle | None = None
         #: The event loop while the node runs. Only its thread may read the metrics.
         self.loop: asyncio.AbstractEventLoop | None = None
         #: The last measured delay of the event loop, in seconds.
@@ -185,20 +185,20 @@ class Telemetry:
     def start(self) -> None:
         """Measure the delay of the running event loop from now on."""
         self.loop = asyncio.get_running_loop()
-        self._look_at(next_beat(self.loop.time()), self.loop)
+        self._measure_lag_at(next_beat(self.loop.time()), self.loop)
 
     def stop(self) -> None:
         self.loop = None
-        if self._looks is not None:
-            self._looks.cancel()
+        if self._lag_timer is not None:
+            self._lag_timer.cancel()
 
-    def _look_at(self, due: float, loop: asyncio.AbstractEventLoop) -> None:
-        self._looks = loop.call_at(due, self._look, loop, due)
+    def _measure_lag_at(self, due: float, loop: asyncio.AbstractEventLoop) -> None:
+        self._lag_timer = loop.call_at(due, self._measure_lag, loop, due)
 
-    def _look(self, loop: asyncio.AbstractEventLoop, due: float) -> None:
+    def _measure_lag(self, loop: asyncio.AbstractEventLoop, due: float) -> None:
         self.lag = max(0.0, loop.time() - due)
         self.record(LOOP_LAG, self.lag)
-        self._look_at(next_beat(loop.time() + BEAT / 2), loop)
+        self._measure_lag_at(next_beat(loop.time() + BEAT / 2), loop)
 
 
 class Buckets:

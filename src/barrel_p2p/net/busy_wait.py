@@ -5,7 +5,7 @@ takes most of a round trip. After messages came, the loop therefore turns withou
 BEAM do (``erl +sbwt``). Polling the socket alone would be faster, but all other work of the loop would wait.
 
 A near peer takes about as long for a message as this node does, on a slow machine as on a fast one. So ``SpinBudget``
-compares the time that the loop has looked in vain with the time that it has worked. The loop soon stops looking with
+compares the time that the loop has polled in vain with the time that it has worked. The loop soon stops polling with
 slow or far peers, with rare messages, and while other programs need the core.
 """
 
@@ -17,19 +17,19 @@ from typing import Final
 
 from barrel_p2p.support.platform.machine import HAS_PRECISE_THREAD_TIME, cores
 
-LOOK_PER_WORK: Final = 2.0  # a peer that has just slept takes up to twice as long as this node
+POLL_PER_WORK: Final = 2.0  # a peer that has just slept takes up to twice as long as this node
 MOST_REST: Final = 256  # so that fewer than one arrival in a hundred causes a wait, and p99 doesn't suffer
 
 
 class SpinBudget:
     """Decides whether to look for more messages. Times are monotonic seconds.
 
-    A wait begins with a credit. Looking takes from the credit, and the work on messages adds to it. The wait ends when
+    A wait begins with a credit. Polling takes from the credit, and the work on messages adds to it. The wait ends when
     the credit is used up. If the wait has cost more than it earned, the next arrival causes no wait, then the next two,
     then four, up to ``MOST_REST``.
 
     Args:
-        credit: Seconds to look before the first messages come. A wait never has more.
+        credit: Seconds to poll before the first messages come. A wait never has more.
 
     Attributes:
         waits: Whether to look for more messages.
@@ -45,14 +45,14 @@ class SpinBudget:
         self._left = 0.0
         self._gain = 0.0  # of this wait
         self._penalty = 0
-        self._last = 0.0  # when the loop looked, or had handled messages
+        self._last = 0.0  # when the loop polled, or had handled messages
         self._off_core = 0.0  # the time in which the thread did not run, up to the last messages
 
     def messages_came(self, now: float, cpu: float) -> None:
         """Messages have come and were handled. ``cpu`` is the CPU time of the thread. A rest ignores it."""
         if self.waits:
             work = now - self._last
-            earned = work * LOOK_PER_WORK
+            earned = work * POLL_PER_WORK
             shares_core = now - cpu - self._off_core > work / 4
             # A sleep costs little beside lengthy work.
             self._pay(self._left if shares_core or earned > self._credit else -earned)
@@ -88,14 +88,14 @@ class BusyWait:
         has_sent: The transport has sent messages since the last ones came. A node that only receives awaits no answer.
     """
 
-    __slots__ = ("_budget", "_is_on", "_looks", "_loop", "has_sent")
+    __slots__ = ("_budget", "_is_on", "_is_polling", "_loop", "has_sent")
 
     def __init__(self, loop: asyncio.AbstractEventLoop, microseconds: int) -> None:
         self.has_sent = False
         self._loop = loop
         self._budget = SpinBudget(microseconds / 1e6)
         self._is_on = microseconds > 0 and cores() > 1 and HAS_PRECISE_THREAD_TIME
-        self._looks = False
+        self._is_polling = False
 
     def messages_came(self) -> None:
         """Look for the next messages."""
@@ -104,13 +104,13 @@ class BusyWait:
         self.has_sent = False
         budget = self._budget
         budget.messages_came(perf_counter(), 0.0 if budget.rest else thread_time())
-        if budget.waits and not self._looks:
-            self._looks = True
-            self._loop.call_soon(self._look)
+        if budget.waits and not self._is_polling:
+            self._is_polling = True
+            self._loop.call_soon(self._poll)
 
-    def _look(self) -> None:
-        """Make the loop turn again during a wait: each turn looks at the sockets."""
+    def _poll(self) -> None:
+        """Make the loop turn again during a wait: each turn polls the sockets."""
         self._budget.nothing_came(perf_counter())
-        self._looks = self._budget.waits
-        if self._looks:
-            self._loop.call_soon(self._look)
+        self._is_polling = self._budget.waits
+        if self._is_polling:
+            self._loop.call_soon(self._poll)

@@ -32,7 +32,7 @@ PIECE: Final = 64 << 10
 READS_PER_TURN: Final = 8  # of one socket, so that a fast program can't hold the event loop
 CONNECT_S: Final = 10.0  # for each address of a server; as long as ``open`` waits by default
 KEEP_ALIVE_S: Final = 15  # of silence before TCP asks whether the other end is still there; as in Go
-#: Between two looks at a socket whose input has ended. It is always readable, so no event loop can wait for its error.
+#: The poll interval of a socket whose input has ended. It is always readable, so no event loop can wait for its error.
 WATCH_S: Final = 5.0
 
 
@@ -52,7 +52,7 @@ class Socket:
         self._reads = 0  # since other tasks could run
         self._writer: Waiter | None = None
         self._waits_for_room = True
-        self._next_look: asyncio.TimerHandle | None = None
+        self._next_poll: asyncio.TimerHandle | None = None
         self._write_error: OSError | None = None  # The system reports a reset only once, and a write has got it.
         connected.setblocking(False)
         send_at_once(connected)
@@ -110,9 +110,9 @@ class Socket:
 
     def when_unwritable(self, callback: Callable[[], None]) -> None:
         """After the end of the input, report when the socket takes no more bytes, such as after a failed keep-alive."""
-        self._next_look = self._loop.call_later(WATCH_S, self._look, callback)
+        self._next_poll = self._loop.call_later(WATCH_S, self._poll, callback)
 
-    def _look(self, callback: Callable[[], None]) -> None:
+    def _poll(self, callback: Callable[[], None]) -> None:
         try:
             with suppress(BlockingIOError):
                 self._socket.send(b"", SEND_FLAGS)  # SO_ERROR would also report an ICMP error that TCP survives.
@@ -135,8 +135,8 @@ class Socket:
             return
         self._unwatch()
         self._writable()
-        if self._next_look is not None:
-            self._next_look.cancel()
+        if self._next_poll is not None:
+            self._next_poll.cancel()
         if is_complete:
             reset_at_close(self._socket, False)
         self._socket.close()

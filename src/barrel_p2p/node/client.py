@@ -78,7 +78,7 @@ def client(**options: Unpack[NodeOptions]) -> Node:
 
 
 @loop_only("_running")
-class Visitor(Node):
+class BaseClient(Node):
     """A client as the cluster sees it. The simulator runs this part."""
 
     def __init__(self, name: str, **options: Unpack[NodeOptions]) -> None:
@@ -118,8 +118,8 @@ class Visitor(Node):
 
 
 @loop_only("_running")
-class Client(Visitor):
-    """A visitor with a key and a temporary directory."""
+class Client(BaseClient):
+    """A client with a key and a temporary directory."""
 
     def __init__(self, **options: Unpack[NodeOptions]) -> None:
         self._directory: Path | None = None

@@ -1,4 +1,4 @@
-"""Tells all members that this node stops because its app has failed. Its goodbye looks like any other.
+"""Tells all members that this node stops because its app has failed. Its stop notice looks like any other.
 
 The message is ``{Node, Creation}``, without the error, which may hold secrets. Each node passes it on once to its
 neighbours. It takes no broadcast, because that would reach the programs of Erlang nodes.

@@ -27,7 +27,7 @@ from barrel_p2p.support.threads import make_way
 log = logging.getLogger("barrel_p2p.ready_file")
 
 PERIOD_S: Final = 2.0  # between two renewals; the shortest time that every `find` can ask for is a minute
-FIRST_S: Final = 0.1  # between two looks while the node isn't ready: rolling updates wait for it
+FIRST_S: Final = 0.1  # The poll interval while the node isn't ready. Rolling updates wait for it.
 
 
 class ReadyFile(NodeService):

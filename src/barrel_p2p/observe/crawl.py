@@ -53,12 +53,12 @@ class Source(Struct, frozen=True):
     Attributes:
         target: Its name.
         ask: Calls a function of the observer of the last node in a path. An empty path means the target itself.
-        visitor: The temporary node that asks. The target lists it as a peer, but it is not part of the cluster.
+        client: The temporary node that asks. The target lists it as a peer, but it is not part of the cluster.
     """
 
     target: Atom
     ask: Callable[[Atom, list[Atom]], Awaitable[Any]]
-    visitor: Atom | None = None
+    client: Atom | None = None
 
     @classmethod
     def within(cls, node: Node) -> Source:
@@ -66,21 +66,21 @@ class Source(Struct, frozen=True):
         return cls(node.name, Observer(node).answer)
 
     @classmethod
-    def through(cls, visitor: Node, target: Atom) -> Source:
+    def through(cls, client: Node, target: Atom) -> Source:
         """Observe a cluster from a temporary node that is connected to ``target``."""
 
         async def ask(function: Atom, path: list[Atom]) -> Any:
             timeout = HOP_SECONDS * (len(path) + 2)
-            return await visitor.rpc(target, MODULE, function, [path] if path else [], timeout=timeout)
+            return await client.rpc(target, MODULE, function, [path] if path else [], timeout=timeout)
 
-        return cls(target, ask, visitor.name)
+        return cls(target, ask, client.name)
 
 
 class Cluster(Struct):
     """The result of a crawl.
 
     Attributes:
-        visitor: As in ``Source``.
+        client: As in ``Source``.
         seen: Snapshots by node name, in the order in which the nodes were found.
         unseen: Nodes without a snapshot, and the reason.
         services: The services of the target's directory, if somebody has asked for it.
@@ -88,7 +88,7 @@ class Cluster(Struct):
         members: The number of living nodes in that directory.
     """
 
-    visitor: Atom | None
+    client: Atom | None
     seen: dict[Atom, Snapshot] = field(default_factory=dict)
     unseen: dict[Atom, str] = field(default_factory=dict)
     services: list[tuple[str, int, list[Atom]]] = field(default_factory=list)
@@ -112,7 +112,7 @@ class Cluster(Struct):
         return [f"{count} {what}" for what, count in counts.items() if count]
 
 
-async def look(source: Source, path: list[Atom]) -> Snapshot:
+async def fetch_snapshot(source: Source, path: list[Atom]) -> Snapshot:
     """Get the snapshot of the last node of ``path``, or of the target if it is empty. Raises BarrelError."""
     answer = await source.ask(SNAPSHOT, path)
     if not _fits(answer, _SNAPSHOT):
@@ -222,9 +222,9 @@ _DIRECTORY: Final = {
 
 async def crawl(source: Source, max_nodes: int) -> Cluster:
     """Collect up to ``max_nodes`` snapshots, nearest nodes first. Raises BarrelError if the target gives none."""
-    cluster = Cluster(source.visitor)
+    cluster = Cluster(source.client)
     try:
-        cluster.seen[source.target] = await look(source, [])
+        cluster.seen[source.target] = await fetch_snapshot(source, [])
     except RemoteError as error:
         if not _is_undefined(error):
             raise BarrelError(f"{source.target} could not report its state: {error}") from error
@@ -237,7 +237,7 @@ async def crawl(source: Source, max_nodes: int) -> Cluster:
         found = []
         for name in edge:
             for peer in linked(cluster.seen[name]):
-                is_new = peer not in paths and peer != source.visitor
+                is_new = peer not in paths and peer != source.client
                 if is_new and len(paths[name]) < MAX_PATH and len(paths) < max_nodes:
                     paths[peer] = [*paths[name], peer]
                     found.append(peer)
@@ -262,7 +262,7 @@ def linked(snapshot: Snapshot) -> dict[Atom, None]:
 async def _ask(source: Source, path: list[Atom], limit: asyncio.Semaphore) -> Snapshot | str:
     async with limit:
         try:
-            return await look(source, path)
+            return await fetch_snapshot(source, path)
         except RemoteError as error:
             if _is_undefined(error):
                 return CLIENT if has_ephemeral_name(path[-1]) else NOT_OBSERVABLE

@@ -128,7 +128,7 @@ def _of_members(node: Node) -> Iterator[Finding]:
         if peer.is_connected:
             yield Finding("unreachable", name, "it is connected, but doesn't answer", subject=subject)
         elif peer.was_killed:
-            yield Finding("silent", name, "its port has closed without a goodbye, as after a kill", subject=subject)
+            yield Finding("silent", name, "its port has closed without a stop notice, as after a kill", subject=subject)
         elif is_recent and peer.dial_failure not in (None, "busy"):
             why = node._kernel.connections.away(peer.name).removeprefix(f"{subject} is not reachable: ")
             yield Finding("unreachable", name, why, subject=subject, quiet=quiet)

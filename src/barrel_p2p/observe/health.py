@@ -234,14 +234,14 @@ class Backlog(Struct, frozen=True):
 
 
 class Load(Struct, frozen=True):
-    """The calls of a kind between two looks. The times are None if no call has run."""
+    """The calls of a kind between two polls. The times are None if no call has run."""
 
     calls: float  # a second
     errors: float
     rejected: float  # These count as errors too.
     mean_ms: float | None
     p99_ms: float | None  # the upper bound of its bucket
-    backlog: Backlog = Backlog()  # at the later look
+    backlog: Backlog = Backlog()  # at the later poll
 
 
 Span = tuple[float, list[float]]  # The seconds between two snapshots of a node, and the ``increase``.
@@ -249,7 +249,7 @@ Trends = dict[str, tuple[Load, ...]]  # The latest load of a kind comes last.
 
 
 def follow(trends: Trends, now: Cluster, before: Cluster) -> Trends:
-    """Add the loads between two looks. A node that has restarted meanwhile is left out."""
+    """Add the loads between two polls. A node that has restarted meanwhile is left out."""
     spans: dict[str, list[Span]] = {}
     for name, snapshot in now.seen.items():
         earlier = before.seen.get(name, {})

@@ -27,10 +27,10 @@ SCHEDULES = ("SCHEDULE", "WHEN", "NEXT RUN (UTC)", "DUE", "NODE")
 Row = tuple[str, ...]
 
 
-def peers(snapshot: Snapshot, earlier: Snapshot, visitor: Atom | None) -> list[Row]:
+def peers(snapshot: Snapshot, earlier: Snapshot, client: Atom | None) -> list[Row]:
     seconds = seconds_between(snapshot, earlier)
     past = {peer["node"]: peer for peer in earlier.get("peers", ())}
-    rows = [_peer(one, _link(one, snapshot, visitor), past.get(one["node"], {}), seconds) for one in snapshot["peers"]]
+    rows = [_peer(one, _link(one, snapshot, client), past.get(one["node"], {}), seconds) for one in snapshot["peers"]]
     return sorted(rows, key=lambda row: (_ORDER[row[1]], row[0]))
 
 
@@ -51,23 +51,23 @@ def is_idle(process: Row) -> bool:
     return process[2] == "0" and process[3] in ("0", "-") and process[4] == "receiving"
 
 
-def _link(peer: Any, snapshot: Snapshot, visitor: Atom | None) -> str:
+def _link(peer: Any, snapshot: Snapshot, client: Atom | None) -> str:
     name = peer["node"]
     for kind in ("eager", "lazy", "active"):
         if name in snapshot[kind]:
             return kind
-    return "visitor" if name == visitor or peer["hidden"] else "on demand"
+    return "visitor" if name == client or peer["hidden"] else "on demand"
 
 
 def nodes(now: Cluster, before: Cluster, absent: Mapping[Atom, str]) -> list[Row]:
     """The rows of ``NODES``. A node without numbers has a text instead. ``absent`` has those of lost nodes."""
     texts = now.unseen | dict(absent)
     seen = {name: snapshot for name, snapshot in now.seen.items() if name not in texts}
-    rows = [_node(name, snapshot, before.seen.get(name, {}), now.visitor) for name, snapshot in seen.items()]
+    rows = [_node(name, snapshot, before.seen.get(name, {}), now.client) for name, snapshot in seen.items()]
     return rows + list(texts.items())
 
 
-def _node(name: Atom, snapshot: Snapshot, earlier: Snapshot, visitor: Atom | None) -> Row:
+def _node(name: Atom, snapshot: Snapshot, earlier: Snapshot, client: Atom | None) -> Row:
     return (
         name,
         time_text(snapshot["up"]),
@@ -75,20 +75,20 @@ def _node(name: Atom, snapshot: Snapshot, earlier: Snapshot, visitor: Atom | Non
         str(snapshot["waiting"]),
         f"{snapshot['lag_ms']:.1f}",
         f"{len(snapshot['active'])}+{len(snapshot['passive'])}",
-        str(sum(not peer["hidden"] and peer["node"] != visitor for peer in snapshot["peers"])),
+        str(sum(not peer["hidden"] and peer["node"] != client for peer in snapshot["peers"])),
         *(_short(node_rate(snapshot, earlier, what)) for what in ("sent", "received")),
     )
 
 
-def processes(looks: Iterable[tuple[Snapshot, Snapshot]], sort: str, *, ours: bool) -> list[Row]:
+def processes(pairs: Iterable[tuple[Snapshot, Snapshot]], sort: str, *, ours: bool) -> list[Row]:
     """The processes of the user, or those of the library.
 
     Args:
-        looks: The present snapshot of each node, and the one before.
+        pairs: The present snapshot of each node, and the one before.
         sort: ``mailbox``, ``wakes`` or ``name``.
     """
     found: list[tuple[tuple[Any, ...], Row]] = []
-    for snapshot, earlier in looks:
+    for snapshot, earlier in pairs:
         seconds = seconds_between(snapshot, earlier)
         past = {process["pid"]: process["wakes"] for process in earlier.get("top", ())}
         for process in snapshot["top"]:

@@ -79,7 +79,7 @@ class IdleChannels(PeerDriver):
         """The membership no longer needs the channel. Close it soon, unless the program has used it."""
         channel = self._connections.up(peer)
         if channel is not None and channel.is_python and peer not in self._released:
-            self._look(peer, channel)  # the idle time starts here
+            self._observe(peer, channel)  # the idle time starts here
             self._try_later(peer, RELEASE_TRIES)
 
     def peer_down(self, peer: Atom) -> None:
@@ -119,7 +119,7 @@ class IdleChannels(PeerDriver):
             self.tell(events.Unused(peer))
 
     def _unused(self, peer: Atom, channel: Channel, seconds: float) -> bool:
-        seen = self._look(peer, channel)
+        seen = self._observe(peer, channel)
         return (
             self._context.now() - seen.since >= seconds
             and not self._context.runtime.is_bound_to(peer)
@@ -129,7 +129,7 @@ class IdleChannels(PeerDriver):
             and channel.connection.streams == 0
         )
 
-    def _look(self, peer: Atom, channel: Channel) -> _Seen:
+    def _observe(self, peer: Atom, channel: Channel) -> _Seen:
         seen = self._seen.get(peer)
         if seen is None or seen.channel is not channel:
             seen = self._seen[peer] = _Seen(channel, channel.user_messages, self._context.now())

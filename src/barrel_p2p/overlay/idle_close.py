@@ -23,7 +23,7 @@ from msgspec import Struct
 from barrel_p2p.support.machine import StartTimer, StopTimer, TimerFired
 from barrel_p2p.term.types import Atom
 
-PATIENCE = 2.0  # seconds to wait for an answer; many round trips
+REPLY_TIMEOUT = 2.0  # seconds to wait for an answer; many round trips
 
 Answer = Literal["agreed", "refused"]
 
@@ -112,13 +112,13 @@ class IdleClose:
         match event:
             case Unused() if retired is None:
                 self._number += 1
-                until = now + PATIENCE
+                until = now + REPLY_TIMEOUT
                 self._retired[peer] = _Retired(until, self._number, until)
                 return [Retire(peer), StartTimer(peer, until), Ask(peer, self._number)]
             case CloseAsked(number=number, used=True) if retired is None:
                 return [Reply(peer, number, "refused")]
             case CloseAsked(number=number):
-                until = now + 2 * PATIENCE
+                until = now + 2 * REPLY_TIMEOUT
                 actions: list[Action] = [StartTimer(peer, until), Reply(peer, number, "agreed")]
                 if retired is None:
                     self._retired[peer] = _Retired(until)

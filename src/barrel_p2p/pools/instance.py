@@ -33,7 +33,7 @@ class Instance:
         self.penalty = 0
         self.failures = 0
         self.has_lease = True
-        self.rank = 0  # its open calls and failures, plus its penalty and ``UNLEASED``
+        self.rank = 0  # its open calls and failures, plus its penalty and ``LEASE_EXPIRED``
         self.position = 0  # in the list of its rank
         self.is_removed = False
         self.meta = meta

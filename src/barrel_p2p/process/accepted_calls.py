@@ -12,7 +12,7 @@ from barrel_p2p.process.signals import Monitor
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom, Pid, Reference
 
-FINISH_STEP: Final = 0.005  # seconds between two looks whether calls have ended; short beside the stop of a node
+FINISH_STEP: Final = 0.005  # The poll interval in seconds for the end of calls. A stop takes much longer.
 
 
 def call_reference(from_: Any, address: Any) -> Reference | None:

@@ -120,7 +120,7 @@ async def receive(match: Callable[[Any], Any] | None = None, timeout: float | No
     if match is not None and not callable(match):
         raise TypeError(f"match must be a function of a message, not {match!r}; did you mean timeout={match!r}?")
     timed_out = timeout is not None and timeout <= 0
-    if timed_out:  # It gives way before it looks, because its error must mean that there is no message now.
+    if timed_out:  # It gives way before it checks, because its error must mean that there is no message now.
         await process.runtime.time_slice.give_way()
         mailbox = process.mailbox
     deadline = None

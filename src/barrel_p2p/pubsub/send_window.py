@@ -42,7 +42,7 @@ TREE_PAUSE_S: Final = 0.02  # in which the requests of many readers are collecte
 MAX_ROUTES: Final = 4096  # topics whose readers are cached
 
 Way = Literal["direct", "unconnected", "silent"]
-Detour = Literal["untried", "probed", "works"]
+TreeRoute = Literal["untried", "probed", "works"]
 Reason = Literal["overflow", "absent", "too_large"]
 _END: Final = attrgetter("end")
 
@@ -110,7 +110,7 @@ class _Reader(Struct, eq=False):
     in_flight_bytes: int = 0
     bytes: int = 0  # of both
     backlog: int = 0  # of these bytes, those that no publisher waits for
-    detour: Detour = "untried"  # the way through the tree, since the path last changed
+    tree_route: TreeRoute = "untried"  # the way through the tree, since the path last changed
     cursor: int = 0
     round: int = 0
     after: int = 0
@@ -227,7 +227,7 @@ class SendWindow(TableMachine[Event, Action]):
         if reader is None:
             return
         reader.cursor = max(reader.cursor, event.cursor)
-        reader.detour = "works"
+        reader.tree_route = "works"
         for queue in (reader.in_flight, reader.waiting):
             while queue and queue[0].end <= event.cursor:
                 held = queue.popleft()
@@ -246,7 +246,7 @@ class SendWindow(TableMachine[Event, Action]):
     def _on_path_changed(self, event: PathChanged) -> None:
         reader = self._readers.get(event.run)
         if reader is not None:
-            reader.detour = "untried"
+            reader.tree_route = "untried"
             if reader.in_flight:
                 self._probe([reader])  # the former way may have lost frames
             self._serve_soon(reader)
@@ -294,8 +294,8 @@ class SendWindow(TableMachine[Event, Action]):
             way = self._way(reader)
             if not reader.in_flight and way != "silent":
                 continue
-            if reader.detour == "untried":
-                reader.detour = "probed"
+            if reader.tree_route == "untried":
+                reader.tree_route = "probed"
             if way == "direct":
                 self._out.append(Send([_address(reader)], [], broadcast=False))
             else:
@@ -345,9 +345,9 @@ class SendWindow(TableMachine[Event, Action]):
         if self._way(reader) != "silent":
             if wide:
                 self._in_tree[reader] = None
-        elif reader.detour == "works":
+        elif reader.tree_route == "works":
             self._in_tree[reader] = None
-        elif reader.detour == "untried":
+        elif reader.tree_route == "untried":
             self._probe([reader])
 
     def _fits_tree(self, reader: _Reader) -> bool:

@@ -25,7 +25,7 @@ log = logging.getLogger("barrel_p2p.pubsub")
 
 COLLECT_S: Final = 0.001  # after which a stream of messages is flushed, even if its chunk isn't full
 POLL_S: Final = 0.01  # while a stopping node waits for acknowledgements
-PATIENCE_POLLS: Final = 500  # without any: five seconds, as for other messages of a stopping node
+MAX_IDLE_POLLS: Final = 500  # without an acknowledgement: five seconds, as for other messages at a stop
 
 _WHY: Final = {
     "overflow": "send_hard_limit is reached. Use `await publish`, which waits for slow nodes",
@@ -104,7 +104,7 @@ class Sender(Driver):
     async def finish(self) -> None:
         """Wait for the acknowledgements, for as long as any arrive."""
         polls, progress = 0, self.outbox.progress
-        while not self.outbox.is_delivered and polls < PATIENCE_POLLS and not self._stopped:
+        while not self.outbox.is_delivered and polls < MAX_IDLE_POLLS and not self._stopped:
             await self._context.sleep(POLL_S)
             polls, progress = polls + 1 if progress == self.outbox.progress else 0, self.outbox.progress
         for peer, count in self.outbox.undelivered().items():
@@ -131,7 +131,7 @@ class Sender(Driver):
             case send_window.Congested(run, None):
                 self.congested.pop(run)[1].open()
             case send_window.Congested(run, Topics() as topics):
-                if run in self.congested:  # its topics have changed, so its publishers must look again
+                if run in self.congested:  # its topics have changed, so its publishers must check again
                     self.congested[run][1].open()
                 gate = Gate()
                 gate.closed = True

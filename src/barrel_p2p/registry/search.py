@@ -61,7 +61,7 @@ class Request(Struct, frozen=True):
 # --- events -----------------------------------------------------------------------------------------------------------
 
 
-class Sought(Struct, frozen=True):
+class SearchStarted(Struct, frozen=True):
     """A user looks for a service. ``Found`` will carry ``token``.
 
     Of the frugal searches for a name, only one in ``WAIT_S`` goes beyond the neighbours.
@@ -102,7 +102,7 @@ class PeerLost(Struct, frozen=True):
     peer: Atom
 
 
-Event = Sought | Abandoned | Requested | Answered | PeerLost | TimerFired
+Event = SearchStarted | Abandoned | Requested | Answered | PeerLost | TimerFired
 
 # --- actions ----------------------------------------------------------------------------------------------------------
 
@@ -146,7 +146,7 @@ class _Search(Struct):
 class Search(TableMachine[Event, Action]):
     """The searches of one node::
 
-        actions = search.handle(Sought(1, "db", neighbours), now=now)
+        actions = search.handle(SearchStarted(1, "db", neighbours), now=now)
 
     Args:
         rng: Shuffles the neighbours.
@@ -168,7 +168,7 @@ class Search(TableMachine[Event, Action]):
         self._went_far_at: dict[Hashable, float] = {}  # of frugal searches, by the key of the name
         self._narrowed_at = deque([-inf] * MAX_NARROWED, MAX_NARROWED)  # of the latest that went far
 
-    def _on_sought(self, event: Sought) -> None:
+    def _on_search_started(self, event: SearchStarted) -> None:
         name_key = term_key(event.name)
         key: Hashable = (name_key, self._name)
         ttl = TTL - 1
@@ -277,12 +277,12 @@ def narrowed(name: Any, where: Mapping[Any, Any]) -> Any:
     return (_WHERE, name, where)
 
 
-def read_narrowed(sought: Any) -> tuple[Any, Mapping[Any, Any]]:
+def read_narrowed(query: Any) -> tuple[Any, Mapping[Any, Any]]:
     """The name of the service that a search looks for, and the items that it must have."""
-    match sought:
+    match query:
         case tuple((Atom() as tag, name, Mapping() as where)) if tag == _WHERE:
             return name, where
-    return sought, {}
+    return query, {}
 
 
 def encode_request(request: Request, reply_to: tuple[Pid, Reference]) -> Any:

@@ -48,7 +48,7 @@ class SearchDriver(PeerDriver):
             return None
         with waiting_in(self._waiting) as future:
             try:
-                self.tell(search.Sought(future, name, self._neighbours(), is_frugal))
+                self.tell(search.SearchStarted(future, name, self._neighbours(), is_frugal))
                 return await future
             finally:
                 self.tell(search.Abandoned(future))

@@ -252,7 +252,7 @@ class RegistryService(PeerListener, NodeService):
         return bool(self._withdrawn)
 
     async def tell_withdrawal(self, peers: Sequence[Atom]) -> None:
-        """Tell connected nodes directly that our services are gone. A broadcast may take detours."""
+        """Tell connected nodes directly that our services are gone. A broadcast may take several hops."""
         await self._replica.send_in_steps(peers, self.state.entries.own_entries())
 
     def _died(self, provider: _Provider, reason: Any) -> None:
@@ -347,8 +347,8 @@ class RegistryService(PeerListener, NodeService):
 
         The node of the service has the last word, because the copy of the node that has answered may be outdated.
         """
-        sought = narrowed(name, labels.given["where"])
-        found = await self.ask_others(sought, is_frugal=True) if fits(sought, MAX_NAME) else None
+        query = narrowed(name, labels.given["where"])
+        found = await self.ask_others(query, is_frugal=True) if fits(query, MAX_NAME) else None
         if found is None:
             return None
         node, pid = found

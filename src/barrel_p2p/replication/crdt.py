@@ -55,8 +55,8 @@ class Comparable(Protocol):
     A version is a number of 64 bits that stands for one part of the state in one revision. All parts are spread over
     ``count`` buckets. ``count`` is a power of two from 1 to 1024.
 
-    Replicas also exchange their version vectors as terms: ``testimony`` returns ours, ``heed`` observes that of any
-    other copy, and ``believe`` merges that of an equal copy.
+    Replicas also exchange their version vectors as terms: ``testimony`` returns ours, ``heed`` checks our row in that
+    of any other copy, and ``believe`` merges that of an equal copy.
     """
 
     def root(self) -> bytes:
@@ -88,18 +88,18 @@ class Comparable(Protocol):
         ...
 
     def testimony(self, wall_ms: int) -> Any:
-        """Return what this copy has seen of each writer, as a term. None if there is nothing to tell."""
+        """Return the version vector as a term: what this copy has seen of each writer. None if that is nothing."""
         ...
 
     def heed(self, testimony: Any, wall_ms: int) -> Applied:
-        """Read what another copy has seen of *our* writes, which may be more than we remember.
+        """Check our own row in another copy's version vector. That copy may have seen writes that we have forgotten.
 
         The copies need not be equal. The term may be anything.
         """
         ...
 
     def believe(self, testimony: Any, wall_ms: int) -> None:
-        """Take over what an equal copy has seen. The term may be anything."""
+        """Merge the version vector of an equal copy. The term may be anything."""
         ...
 
 

@@ -25,10 +25,10 @@ from barrel_p2p.process.call import GEN_CALL
 from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.replication import replica_events as events
 from barrel_p2p.replication.batches import Batches
-from barrel_p2p.replication.detours import Detours
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.joiner import Joiner
 from barrel_p2p.replication.receipts import EqualBuckets, MissingEntries, Receipt
+from barrel_p2p.replication.relayed_paths import RelayedPaths
 from barrel_p2p.replication.replica import Replica
 from barrel_p2p.replication.wire import DELTA, delta_parts, delta_slices
 from barrel_p2p.support.blocks import contextmanager
@@ -41,7 +41,7 @@ log = logging.getLogger("barrel_p2p.replica")
 REPLICA = Atom("$barrel_p2p_replica")
 COPIES: Final = Atom(Feature.COPIES.value)
 WINDOW: Final = 2  # marks, which are up to 800 entries. Merging them takes some ten milliseconds
-STOP_PATIENCE_S: Final = 3.0  # A stopping node gives up a peer that is silent for this time.
+STOP_PEER_TIMEOUT_S: Final = 3.0  # A stopping node gives up a peer that is silent for this time.
 ROUND_TRIPS: Final = 3  # of a round between copies that differ
 _WITH_DELTA: Final = ("delta", "full_sync")
 
@@ -67,7 +67,7 @@ class ReplicaDriver(PeerDriver):
         self,
         context: ServiceContext,
         broadcasts: BroadcastDriver,
-        detours: Detours,
+        relayed_paths: RelayedPaths,
         name: Atom,
         machine: Replica,
         *,
@@ -80,7 +80,7 @@ class ReplicaDriver(PeerDriver):
         super().__init__(self.machine, context, name)
         self._name = name
         self._broadcasts = broadcasts
-        self._detours = detours
+        self._relayed_paths = relayed_paths
         self._notify = notify
         self._persist = persist
         self._slices = slices
@@ -118,14 +118,14 @@ class ReplicaDriver(PeerDriver):
             return "failed"
         if not channel.is_python:
             return await self._pull_from_erlang(channel)
-        peer = node if relay is None else self._detours.open(node, relay)
+        peer = node if relay is None else self._relayed_paths.open(node, relay)
         with waiting_in(self._tickets) as ticket:
             self.tell(events.PullAsked(peer, ticket, node, buckets))
             try:
                 return await ticket
             finally:
                 if relay is not None:
-                    self._detours.close(peer)
+                    self._relayed_paths.close(peer)
 
     async def _pull_from_erlang(self, channel: Channel) -> events.Outcome:
         """An empty Erlang replica sends no copy. But it answers any call, after it has sent its copy.
@@ -162,7 +162,7 @@ class ReplicaDriver(PeerDriver):
         """Wait for the end of such a round. The peer answers a ping after the earlier messages of the round."""
         self.compare(peer)
         for _ in range(ROUND_TRIPS):
-            if not self.machine.is_comparing(peer) or not await self._context.ping(peer, STOP_PATIENCE_S):
+            if not self.machine.is_comparing(peer) or not await self._context.ping(peer, STOP_PEER_TIMEOUT_S):
                 return
 
     def learn(self, delta: Any) -> None:
@@ -173,7 +173,7 @@ class ReplicaDriver(PeerDriver):
 
     async def deliver(self, peer: Atom, since: int) -> bool:
         """Send the writes from the stamp ``since`` on to a node. Return whether it has merged them."""
-        if not await self._context.ping(peer, STOP_PATIENCE_S):  # dials
+        if not await self._context.ping(peer, STOP_PEER_TIMEOUT_S):  # dials
             return False
         self.tell(events.DeliveryAsked(peer, since))
         return await self._flush(peer)
@@ -200,7 +200,7 @@ class ReplicaDriver(PeerDriver):
         is_last = False
         while channel is not None and self._context.channel(peer) is channel and not is_last:
             is_last = peer not in self.machine.receivers
-            if not await self._context.ping(peer, STOP_PATIENCE_S):
+            if not await self._context.ping(peer, STOP_PEER_TIMEOUT_S):
                 return False
         return is_last
 
@@ -208,7 +208,7 @@ class ReplicaDriver(PeerDriver):
 
     async def deliver_entries(self, peer: Atom, entries: Iterable[Entry]) -> bool:
         """Send entries of a map to a node. Return whether it has merged or refused them."""
-        if self._context.channel(peer) is None and not await self._context.ping(peer, STOP_PATIENCE_S):  # dials
+        if self._context.channel(peer) is None and not await self._context.ping(peer, STOP_PEER_TIMEOUT_S):  # dials
             return False
         self.tell(events.SendAsked(peer, delta_parts(entries)))
         return await self._flush(peer)
@@ -289,7 +289,7 @@ class ReplicaDriver(PeerDriver):
         """Take ``{'$barrel_p2p_replica', Message}`` of the replica on a peer."""
         match term:
             case (Atom() as tag, message) if tag == REPLICA:
-                self._arrived(self._detours.channel(peer), message, partial(self._direct, peer))
+                self._arrived(self._relayed_paths.channel(peer), message, partial(self._direct, peer))
             case (Reference() as reference, _):
                 self._erlang_replied(reference)
 
@@ -363,7 +363,7 @@ class ReplicaDriver(PeerDriver):
             case events.Dial(peer):
                 self.tell(events.PeerUp(peer, python=True, answers_pulls=True))
             case events.Pull(peer, number, sums):
-                self._detours.send(peer, COPIES, (Atom("pull"), self._name, number, sums))
+                self._relayed_paths.send(peer, COPIES, (Atom("pull"), self._name, number, sums))
             case events.Pulled(ticket, outcome):
                 set_result(ticket, outcome)
             case events.WriteLater(operation):
@@ -385,7 +385,7 @@ class ReplicaDriver(PeerDriver):
     def _send_what_fits(self, peer: Atom, message: tuple[Any, ...]) -> None:
         """An entry that a peer can't take must not hold back the others. It may be older than that peer's limits."""
         try:
-            self._detours.send(peer, self._name, (REPLICA, message))
+            self._relayed_paths.send(peer, self._name, (REPLICA, message))
         except EncodeError as error:
             halves = None
             if self._has_entries(message):
@@ -397,13 +397,13 @@ class ReplicaDriver(PeerDriver):
                 self._send_delta(peer, half)
 
     def _await_drain(self, peer: Atom) -> None:
-        channel = self._detours.channel(peer)
+        channel = self._relayed_paths.channel(peer)
         drained = partial(self.tell, events.Drained(peer))
         if channel is None:
             self.tell(events.PeerDown(peer))
             return
         if channel.is_python:
-            self._detours.send(peer, COPIES, (Atom("mark"), self._name))
+            self._relayed_paths.send(peer, COPIES, (Atom("mark"), self._name))
             self._marks[peer] = self._marks.get(peer, 0) + 1
             if self._marks[peer] >= WINDOW:
                 return

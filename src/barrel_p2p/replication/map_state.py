@@ -382,7 +382,7 @@ class MapState:
 
         Args:
             deltas: The ``Applied.merged`` of earlier writes and merges.
-            vector: The last ``testimony``. It may only be given if every write since then is on disk.
+            vector: The last saved version vector. It may only be given if every write since then is on disk.
         """
         refused: Counter[str] = Counter()
         for delta in deltas:
@@ -539,7 +539,7 @@ class MapState:
         self._advance(wall_ms)
         return self._vector_of(self.seen.items())
 
-    def recent_testimony(self, wall_ms: int, peer: Atom | None = None) -> dict[Atom, Any]:
+    def recent_vector(self, wall_ms: int, peer: Atom | None = None) -> dict[Atom, Any]:
         """The vector without its archived rows. A ``peer`` gets its own row in any case, for ``heed``."""
         self._advance(wall_ms)
         self.archive_past(wall_ms)
@@ -574,7 +574,7 @@ class MapState:
     def believe(self, vector: Any, wall_ms: int) -> None:
         self._merge_rows(read_vector(vector, wall_ms + self._rules.max_ahead_ms), wall_ms)
 
-    def believe_past(self, rows: Any, wall_ms: int) -> None:
+    def merge_past_rows(self, rows: Any, wall_ms: int) -> None:
         """Take over the past rows that an equal copy had. The term may be anything."""
         self._merge_rows(read_past(rows, wall_ms + self._rules.max_ahead_ms), wall_ms)
         self.archive_past(wall_ms)

@@ -135,7 +135,7 @@ class PastExchange:
             self._awaited = None
         has_changed = rows.__class__ is Atom and rows == CHANGED
         if not has_changed:
-            self._state.believe_past(rows, wall_ms)
+            self._state.merge_past_rows(rows, wall_ms)
             self._peer(peer).answered_in = self._situation(offer.checksum)
         self.ask(now)
         return has_changed

@@ -37,7 +37,7 @@ UNEQUAL: Final = 1  # in place of the digest of a bucket, so that the peer sends
 class _Pull(Struct):
     peer: Atom
     ticket: Any  # None: nobody asked for it
-    node: Atom  # ``peer`` may be a detour to it
+    node: Atom  # ``peer`` may be a relayed path to it
     buckets: Sequence[int]  # These are wanted even if they are equal.
     number: int = 0
     heard_at: float = 0.0

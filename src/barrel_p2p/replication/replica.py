@@ -116,7 +116,7 @@ from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom
 
 ANTI_ENTROPY_S: Final = 30.0  # as in the Erlang library: replica_anti_entropy_ms
-TIDY_S: Final = 5.0  # the Erlang library looks every second; an hour-old tombstone can wait
+TIDY_S: Final = 5.0  # the Erlang library checks every second; an hour-old tombstone can wait
 TIDY_AGAIN_S: Final = 0.02  # while there is more to forget, which leaves most of the time to others
 VECTOR_PERIOD_S: Final = 300.0  # a twelfth of the time that a tombstone is kept, so that it crosses any network in time
 ROUND_S: Final = 10.0  # without an answer, until a round counts as lost
@@ -571,7 +571,7 @@ class Replica(TableMachine[Event, Action]):
 
     def _digest(self, peer: Atom, ours: Comparable, number: Any, root: Any, vector: Any) -> None:
         if vector is not None:
-            self._heed(ours, vector)
+            self._check_own_row(ours, vector)
         mine = self._rounds.get(peer)
         if mine is not None and mine.fresh and self._now - mine.began < ROUND_S and self._name < peer:
             # Both began at once, and one round is enough for both: ours goes on. Or the peer opened its replica after
@@ -605,7 +605,7 @@ class Replica(TableMachine[Event, Action]):
         if self._round(peer, number) is not None:
             self._found_equal(peer, self._rounds.pop(peer).root, ours)
             if vector is not None:
-                self._heed(ours, vector)
+                self._check_own_row(ours, vector)
                 self._merge_vector(peer, ours, vector)
 
     def _buckets(self, peer: Atom, ours: Comparable, number: Any, data: Any) -> None:
@@ -738,7 +738,7 @@ class Replica(TableMachine[Event, Action]):
             return ours.testimony(self._wall_ms)
         if self._past is None:
             return self._rows_for(peer, self._map.testimony(self._wall_ms))
-        recent = self._map.recent_testimony(self._wall_ms, peer)
+        recent = self._map.recent_vector(self._wall_ms, peer)
         return (ABRIDGED, self._past.checksum_for(peer, self._now), self._rows_for(peer, recent))
 
     def _rows_for(self, peer: Atom, vector: dict[Atom, Any]) -> dict[Atom, Any]:
@@ -752,7 +752,7 @@ class Replica(TableMachine[Event, Action]):
         """The vector of a program's own type may be any term."""
         return (vector, None) if self._past is None else split_abridged(vector)
 
-    def _heed(self, ours: Comparable, vector: Any) -> None:
+    def _check_own_row(self, ours: Comparable, vector: Any) -> None:
         rows, _ = self._split(vector)
         self._follow_up(ours.heed(rows, self._wall_ms))
 

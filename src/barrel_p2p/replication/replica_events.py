@@ -80,7 +80,7 @@ class Drained(Struct, frozen=True):
 
 
 class PullAsked(Struct, frozen=True):
-    """The user wants what ``peer`` has. ``Pulled`` returns the ticket. ``node`` is at the end of a detour.
+    """The user wants what ``peer`` has. ``Pulled`` returns the ticket. ``node`` is at the end of a relayed path.
 
     The peer is to send ``buckets`` even if they are equal to ours.
     """

@@ -16,9 +16,9 @@ from barrel_p2p.overlay.hyparview.events import Left, Notification, PeerDown, Pe
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication import replica_events as events
 from barrel_p2p.replication.crdt import Replicated
-from barrel_p2p.replication.detours import Detours
 from barrel_p2p.replication.driver import COPIES, REPLICA, ReplicaDriver, Slices
 from barrel_p2p.replication.hlc import Clock
+from barrel_p2p.replication.relayed_paths import RelayedPaths
 from barrel_p2p.replication.replica import ANTI_ENTROPY_S, Replica
 from barrel_p2p.term.types import Atom
 
@@ -36,7 +36,7 @@ class Replication(PeerListener, NodeService):
         self._context = context
         self._overlay = overlay
         self._broadcasts = overlay.broadcasts
-        self._detours = Detours(context, self._came_by_detour, self._lose)
+        self._relayed_paths = RelayedPaths(context, self._came_by_relay, self._lose)
         overlay.listen(self._membership_changed)
         self._replicas: dict[Atom, ReplicaDriver] = {}
         self._neighbours: dict[Atom, bool] = {}  # whether it is a Python node, until it leaves the view
@@ -74,7 +74,7 @@ class Replication(PeerListener, NodeService):
         replica = ReplicaDriver(
             self._context,
             self._broadcasts,
-            self._detours,
+            self._relayed_paths,
             name,
             machine,
             notify=notify,
@@ -99,11 +99,11 @@ class Replication(PeerListener, NodeService):
     def path_changed(self, peer: Atom, *, answers: bool) -> None:
         """A channel has fallen silent, or answers again."""
         if not answers:
-            self._detours.relay_lost(peer)
+            self._relayed_paths.relay_lost(peer)
             self._tell_all(events.PeerSilent(peer))
 
     def stop(self) -> None:
-        self._detours.stop()
+        self._relayed_paths.stop()
         for replica in self._replicas.values():
             replica.stop()
 
@@ -171,7 +171,7 @@ class Replication(PeerListener, NodeService):
                 replica.tell(self._peer_up(channel.name, channel.is_python))
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
-        self._detours.relay_lost(channel.name)
+        self._relayed_paths.relay_lost(channel.name)
         self._lose(channel.name)
 
     def _lose(self, peer: Atom) -> None:
@@ -181,20 +181,20 @@ class Replication(PeerListener, NodeService):
     def _received(self, peer: Atom, term: Any) -> None:
         match term:
             case ("mark", Atom() as name):
-                self._detours.send(peer, COPIES, (Atom("marked"), name))
+                self._relayed_paths.send(peer, COPIES, (Atom("marked"), name))
             case ("marked", Atom() as name) if name in self._replicas:
                 self._replicas[name].marked(peer)
             case ("pull", Atom() as name, int() as number, sums) if name in self._replicas and not self._has_left:
                 self._replicas[name].tell(events.DirectReceived(peer, (Atom("pull"), peer, number, sums)))
             case ("pull", Atom() as name, int() as number, _):
                 answer = (Atom("pulled"), self._context.name, number, Atom("absent"))
-                self._detours.send(peer, name, (REPLICA, answer))
+                self._relayed_paths.send(peer, name, (REPLICA, answer))
 
-    def _came_by_detour(self, detour: Atom, service: Atom, term: Any) -> None:
+    def _came_by_relay(self, path: Atom, service: Atom, term: Any) -> None:
         if service == COPIES:
-            self._received(detour, term)
+            self._received(path, term)
         elif service in self._replicas:
-            self._replicas[service].received_from(detour, term)
+            self._replicas[service].received_from(path, term)
 
     async def filled(self, name: Atom) -> None:
         """Wait while a new replica pulls its first copy."""

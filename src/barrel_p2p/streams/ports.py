@@ -33,7 +33,7 @@ log = logging.getLogger("barrel_p2p.streams")
 #: Connections of one port that wait for their streams. Further ones wait in the system's backlog, without a descriptor.
 MAX_OPENING: Final = 128
 ACCEPT_RETRY_S: Final = 1.0  # after this OS process has run out of descriptors; as in asyncio
-#: For the connections of a block that has ended. A client's last bytes and its goodbye take one round trip.
+#: For the connections of a block that has ended. A client's last bytes and its close take one round trip.
 CLOSING_S: Final = 1.0
 
 

@@ -8,7 +8,7 @@ from typing import Final
 from barrel_p2p.support.clock import precise_clock
 
 STEP_S: Final = 0.001  # With the piece of work that ends it, a step stays below 5 ms.
-PROCESSES_PER_PIECE: Final = 500  # A look at so many takes about as long as a step.
+PROCESSES_PER_PIECE: Final = 500  # Inspecting this many takes about as long as a step.
 
 
 class Pace:

@@ -214,7 +214,7 @@ _SHOWN_AS: Final[dict[type, type]] = {
     ReadOnlySet: set,
     ReadOnlyVersionedSet: set,
 }
-#: A value that a map holds needs no further look if it has one of these classes.
+#: A value that a map holds needs no further check if it has one of these classes.
 SHARED: Final = _IMMUTABLE | _SHOWN_AS.keys()
 
 _SETS: Final[dict[type, type]] = {set: ReadOnlySet, VersionedSet: ReadOnlyVersionedSet}

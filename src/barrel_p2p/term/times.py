@@ -206,7 +206,7 @@ def zone_for(name: str, abbreviation: str, standard_s: int, saving_s: int) -> tz
 def time_zone(name: str) -> tzinfo | None:
     """The time zone of this name, if this machine has it.
 
-    Names that don't exist are refused without a look at the disk, because a peer could send any number of them.
+    Names that don't exist are refused without reading the disk, because a peer could send any number of them.
     """
     return _load(zoneinfo.ZoneInfo, name) if name in _names() else None
 

@@ -25,7 +25,7 @@ from barrel_p2p.testing.clock import Alarm
 
 log = logging.getLogger("barrel_p2p.entities")
 
-PATIENCE_S: Final = 5.0  # How long the clock waits for running work before it advances anyway.
+BUSY_TIMEOUT_S: Final = 5.0  # How long the clock waits for running work before it advances anyway.
 QUIET_TURNS: Final = 4  # The turns of the event loop that carry a message from one process to the next.
 SPINS: Final = 200  # The number of turns after which polling begins to sleep.
 POLL_INTERVAL_S: Final = 0.001
@@ -130,13 +130,13 @@ class _Work:
                 began, quiet = now, 0
                 continue
             self._since = {task: self._since.get(task, now) for node in self._nodes for task in self._tasks(node)}
-            is_busy = any(now - since < PATIENCE_S for since in self._since.values())
+            is_busy = any(now - since < BUSY_TIMEOUT_S for since in self._since.values())
             quiet = 0 if is_busy or (turn and messages != before) else quiet + 1
-            if quiet == QUIET_TURNS or now - began > 2 * PATIENCE_S:  # The test may keep the nodes busy itself.
+            if quiet == QUIET_TURNS or now - began > 2 * BUSY_TIMEOUT_S:  # The test may keep the nodes busy itself.
                 break
         if self._since:
             text = "advance goes on while a handler still runs after %g s, so its timers may be late"
-            self._once.warning(text, PATIENCE_S)
+            self._once.warning(text, BUSY_TIMEOUT_S)
 
     def _awaits_failover(self, now: float) -> bool:
         """Hosts that disagree about who lives run no reminders. That can take a lease, which keeps the real time."""
@@ -151,7 +151,7 @@ class _Work:
             return False
         if self._failover_since is None:
             self._failover_since = now
-        return now - self._failover_since < max(leases_s) + PATIENCE_S
+        return now - self._failover_since < max(leases_s) + BUSY_TIMEOUT_S
 
     def _count_messages(self) -> int:
         channels = [channel for node in self._nodes for channel in node._kernel.channels.values()]

@@ -157,7 +157,7 @@ class LocalCluster:
         await node.stop()
 
     async def kill(self, node: Node) -> None:
-        """End a node like ``kill -9``: it answers no call, hands nothing over and says no goodbye.
+        """End a node like ``kill -9``: it answers no call, hands nothing over and sends no stop notice.
 
         Its servers don't run ``terminate``. Its data directory stays, for ``restart``. If the block of the cluster is a
         process of this node, it goes on as a new process of the first remaining node.

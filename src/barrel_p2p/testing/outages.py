@@ -1,8 +1,8 @@
 """Kills real nodes and cuts them off from each other, within one OS process and without privileges.
 
 Both faults act on the sockets, so the peers run the same code as in a real outage. A killed node loses its sockets
-before it can say goodbye. In a partition, a socket filter of the kernel (socket(7)) drops the packets of the other
-side. A new connection would come from a port that no filter knows, so dials to the other side are held back.
+before it can send its stop notice. In a partition, a socket filter of the kernel (socket(7)) drops the packets of the
+other side. A new connection would come from a port that no filter knows, so dials to the other side are held back.
 """
 
 from __future__ import annotations
@@ -145,7 +145,7 @@ class _Quic(_Breakable, QuicCarrier):
         # A dead process leaves its entry in the discovery directory. ``close`` removes only one with this address.
         self._published = ("", 0)
         for one in self.sockets():
-            mute(one)  # else the connections would say goodbye
+            mute(one)  # else the connections would tell the peers that they close
         await super().vanish()
 
     async def _connect_to(self, name: Atom, address: Address, way: Way) -> Any:

@@ -96,10 +96,10 @@ class Users:
         if cluster.clock.ms <= until_ms:
             cluster.clock.after(round_ms, self._use_later, key, round_ms, until_ms)
             if cluster.honest:
-                member, sought = cluster.rng.choice(cluster.honest), cluster.rng.choice(list(self.offers))
-                member.run(self._use, member, key, sought, round_ms / 4000)
+                member, wanted = cluster.rng.choice(cluster.honest), cluster.rng.choice(list(self.offers))
+                member.run(self._use, member, key, wanted, round_ms / 4000)
 
-    async def _use(self, member: NodeMember, key: int, sought: str, seconds: float) -> None:
+    async def _use(self, member: NodeMember, key: int, wanted: str, seconds: float) -> None:
         node, number = member.node, self._cluster.clock.ms
         if self._removed_ahead(key, member):
             self.writes.pop(key, None)
@@ -112,7 +112,7 @@ class Users:
         self.reminders[number] = member
         await node.reminders.remind_after(number, seconds)
         member.searches += 1
-        await node.registry.whereis(service_of(sought))
+        await node.registry.whereis(service_of(wanted))
         await node.registry.whereis(service_of("nobody"), retries=0)  # this one asks the neighbours
         member.searches -= 1
         try:

@@ -17,7 +17,7 @@ from barrel_p2p.observe.tables import node_rate, safe_text, time_text
 from barrel_p2p.support.cuts import cut_name
 from barrel_p2p.term.node_name import MAX_NAME
 from barrel_p2p.term.types import Atom
-from barrel_p2p.web.watch import Look, Report
+from barrel_p2p.web.watch import Poll, Report
 
 STALE_S: Final = 10.0  # the age from which data says nothing about the present
 UNKNOWN: Final = health.Verdict("unknown", "The present state is unknown.")
@@ -38,7 +38,7 @@ EVENTS: Final = {
 
 
 def view(report: Report, target: Atom, selected: str | None) -> dict[str, Any]:
-    """The variables of the template. Without a look, the template finds most of them undefined, and shows nothing.
+    """The variables of the template. Without a poll, the template finds most of them undefined, and shows nothing.
 
     Args:
         selected: The name of the node whose details are shown.
@@ -50,44 +50,44 @@ def view(report: Report, target: Atom, selected: str | None) -> dict[str, Any]:
         "is_stale": is_stale,
         "unknown": UNKNOWN.text,
         "failure": safe_text(report.failure),
-        "age": "" if report.look is None else f"{report.age:.1f}",
+        "age": "" if report.poll is None else f"{report.age:.1f}",
         "figure": [],
     }
-    if report.look is not None:
-        absent = health.lost_nodes(report.look.now) | ({target: "it does not answer"} if report.failure else {})
-        shown |= _of_look(report.look, absent, selected)
+    if report.poll is not None:
+        absent = health.lost_nodes(report.poll.now) | ({target: "it does not answer"} if report.failure else {})
+        shown |= _of_poll(report.poll, absent, selected)
     return shown | {"verdict": UNKNOWN} if is_stale else shown
 
 
-def _of_look(look: Look, absent: Mapping[Atom, str], selected: str | None) -> dict[str, Any]:
-    now, before = look.now, look.before
-    looks = [(snapshot, before.seen.get(name, {})) for name, snapshot in now.seen.items()]
+def _of_poll(poll: Poll, absent: Mapping[Atom, str], selected: str | None) -> dict[str, Any]:
+    now, before = poll.now, poll.before
+    pairs = [(snapshot, before.seen.get(name, {})) for name, snapshot in now.seen.items()]
     name = Atom(selected[:MAX_NAME]) if selected else None
-    states = {node: _state(look, node) for node in (*now.seen, *now.unseen)} | dict.fromkeys(absent, "lost")
+    states = {node: _state(poll, node) for node in (*now.seen, *now.unseen)} | dict.fromkeys(absent, "lost")
     problems = health.problems(now, before)
     return {
         "problems": problems[:MAX_ROWS],
         "more_problems": len(problems[MAX_ROWS:]),
         "verdict": health.verdict(now, before, problems),
-        "kinds": list(_kinds(look)),
-        "reminders": list(_reminders(look)),
+        "kinds": list(_kinds(poll)),
+        "reminders": list(_reminders(poll)),
         "busiest": health.busiest(now),
-        "tiles": list(_tiles(look, looks)),
+        "tiles": list(_tiles(poll, pairs)),
         "nodes": sorted(tables.nodes(now, before, absent), key=partial(_late_first, states)),
         "states": states,
-        "processes": list(_backlogs(looks)),
+        "processes": list(_backlogs(pairs)),
         "node_of": lambda pid: pid[1:].rsplit(".", 2)[0],  # <node.id.serial>
         "services": services.rows(now, before),
-        "more_services": max(0, look.directory["service_count"] - len(look.directory["services"])),
-        "maps": list(_maps(look))[:MAX_ROWS],
-        "hosts": list(_hosts(look).items())[:MAX_ROWS],
+        "more_services": max(0, poll.directory["service_count"] - len(poll.directory["services"])),
+        "maps": list(_maps(poll))[:MAX_ROWS],
+        "hosts": list(_hosts(poll).items())[:MAX_ROWS],
         "schedules": tables.schedules(now),
-        "short": _shortener(look),
-        "with_host": _shortener(look, keeps_hosts=True),
-        "events": list(_events(look)),
+        "short": _shortener(poll),
+        "with_host": _shortener(poll, keeps_hosts=True),
+        "events": list(_events(poll)),
         "selected": name,
-        "detail": None if name is None else {"why": absent[name]} if name in absent else _detail(look, name),
-        "figure": [*_links(look), _nodes(look, states, name)],
+        "detail": None if name is None else {"why": absent[name]} if name in absent else _detail(poll, name),
+        "figure": [*_links(poll), _nodes(poll, states, name)],
     }
 
 
@@ -96,17 +96,17 @@ def _late_first(states: Mapping[Atom, str], row: tables.Row) -> tuple[bool, str]
     return states[Atom(name)] not in ("late", "lost"), name
 
 
-def _backlogs(looks: Iterable[tuple[Snapshot, Snapshot]]) -> Iterator[tables.Row]:
+def _backlogs(pairs: Iterable[tuple[Snapshot, Snapshot]]) -> Iterator[tables.Row]:
     """The program's processes with the longest mailboxes."""
-    for row in tables.processes(looks, "mailbox", ours=False)[:MAX_PROCESSES]:
+    for row in tables.processes(pairs, "mailbox", ours=False)[:MAX_PROCESSES]:
         _pid, _name, mailbox, *_ = row
         if mailbox != "0":
             yield row
 
 
-def _shortener(look: Look, *, keeps_hosts: bool = False, limit: int = MAX_NODE_NAME) -> Callable[[str], str]:
+def _shortener(poll: Poll, *, keeps_hosts: bool = False, limit: int = MAX_NODE_NAME) -> Callable[[str], str]:
     """A function that gives each node a short name of its own. It leaves out the host, unless only that differs."""
-    count = Counter(name.partition("@")[0] for name in look.places)
+    count = Counter(name.partition("@")[0] for name in poll.places)
     owners: dict[str, str] = {}
 
     def short(name: str) -> str:
@@ -119,15 +119,15 @@ def _shortener(look: Look, *, keeps_hosts: bool = False, limit: int = MAX_NODE_N
     return short
 
 
-def _tiles(look: Look, looks: list[tuple[Snapshot, Snapshot]]) -> Iterator[tuple[str, str, str, bool]]:
+def _tiles(poll: Poll, pairs: list[tuple[Snapshot, Snapshot]]) -> Iterator[tuple[str, str, str, bool]]:
     """Title, number, explanation, and whether the number is bad."""
-    seen, members = look.now.seen.values(), look.directory["members"]
-    unseen = len(look.now.unseen)
+    seen, members = poll.now.seen.values(), poll.directory["members"]
+    unseen = len(poll.now.unseen)
     total = max(members, len(seen) + unseen)
-    shown = ", ".join(look.now.describe_unseen()) or "all observable"
+    shown = ", ".join(poll.now.describe_unseen()) or "all observable"
     yield "Nodes", f"{total:,}", shown if total - len(seen) - unseen <= 0 else f"{len(seen)} shown", False
-    yield "Messages", _total(looks, "sent"), "sent each second", False
-    yield "Traffic", _total(looks, "sent_bytes", 1024), "KiB sent each second", False
+    yield "Messages", _total(pairs, "sent"), "sent each second", False
+    yield "Traffic", _total(pairs, "sent_bytes", 1024), "KiB sent each second", False
     yield "Processes", f"{sum(one['processes'] for one in seen):,}", "on all nodes", False
     longest = max(one["longest"] for one in seen)
     yield "In mailboxes", f"{sum(one['waiting'] for one in seen):,}", f"longest {longest:,}", longest >= LONG
@@ -135,15 +135,15 @@ def _tiles(look: Look, looks: list[tuple[Snapshot, Snapshot]]) -> Iterator[tuple
     yield "Event loops", f"{lag:.1f} ms", "late at most", lag >= LATE_MS
 
 
-def _total(looks: list[tuple[Snapshot, Snapshot]], what: str, unit: int = 1) -> str:
-    rates = [rate for now, earlier in looks if (rate := node_rate(now, earlier, what)) is not None]
+def _total(pairs: list[tuple[Snapshot, Snapshot]], what: str, unit: int = 1) -> str:
+    rates = [rate for now, earlier in pairs if (rate := node_rate(now, earlier, what)) is not None]
     return f"{sum(rates) / unit:,.0f}" if rates else "–"
 
 
-def _maps(look: Look) -> Iterator[tuple[str, int, int]]:
+def _maps(poll: Poll) -> Iterator[tuple[str, int, int]]:
     """Each map with its nodes and entries. The nodes may differ for a moment, and the largest number counts."""
     sizes: dict[str, list[int]] = {}
-    for snapshot in look.now.seen.values():
+    for snapshot in poll.now.seen.values():
         for name, entries in snapshot["replicas"].items():
             if name.startswith(MAP):
                 sizes.setdefault(safe_text(name.removeprefix(MAP)), []).append(entries)
@@ -151,17 +151,17 @@ def _maps(look: Look) -> Iterator[tuple[str, int, int]]:
         yield name, len(sizes[name]), max(sizes[name])
 
 
-def _hosts(look: Look) -> dict[str, list[tuple[str, bool, str]]]:
+def _hosts(poll: Poll) -> dict[str, list[tuple[str, bool, str]]]:
     """The hosts of each kind: their names, whether they vote, and their status."""
     hosts: dict[str, list[tuple[str, bool, str]]] = {}
-    for kind, name, votes, status in tables.hosts(look.now):
+    for kind, name, votes, status in tables.hosts(poll.now):
         hosts.setdefault(kind, []).append((name, votes == "voter", status))
     return hosts
 
 
-def _kinds(look: Look) -> Iterator[dict[str, Any]]:
-    for kind, running, calls, errors, _, mean, p99 in health.kinds(look.now, look.trends)[:MAX_ROWS]:
-        loads = look.trends.get(kind, ())
+def _kinds(poll: Poll) -> Iterator[dict[str, Any]]:
+    for kind, running, calls, errors, _, mean, p99 in health.kinds(poll.now, poll.trends)[:MAX_ROWS]:
+        loads = poll.trends.get(kind, ())
         yield {
             "name": kind,
             "running": running,
@@ -172,9 +172,9 @@ def _kinds(look: Look) -> Iterator[dict[str, Any]]:
         }
 
 
-def _reminders(look: Look) -> Iterator[dict[str, Any]]:
-    for kind, running, due, oldest in health.reminders(look.now, look.trends)[:MAX_ROWS]:
-        backlogs = [load.backlog for load in look.trends.get(kind, ())]
+def _reminders(poll: Poll) -> Iterator[dict[str, Any]]:
+    for kind, running, due, oldest in health.reminders(poll.now, poll.trends)[:MAX_ROWS]:
+        backlogs = [load.backlog for load in poll.trends.get(kind, ())]
         yield {
             "name": kind,
             "running": (running, _plot([each.running for each in backlogs])),
@@ -191,18 +191,18 @@ def _plot(values: list[float]) -> str:
     return " ".join(f"{at * step:.1f},{20 - 20 * (value / top):.1f}" for at, value in enumerate(values))
 
 
-def _events(look: Look) -> Iterator[tuple[str, ...]]:
+def _events(poll: Poll) -> Iterator[tuple[str, ...]]:
     """The kind of each event, its age, its node, what has happened, the service and the reason."""
-    for ago, told, node, service, reason in look.directory["events"]:
+    for ago, told, node, service, reason in poll.directory["events"]:
         kind = told if told in EVENTS else ""
         yield kind, time_text(max(0, ago)), node, EVENTS.get(kind, ""), safe_text(service), safe_text(reason)
 
 
-def _detail(look: Look, name: Atom) -> dict[str, Any]:
+def _detail(poll: Poll, name: Atom) -> dict[str, Any]:
     """One node: why it is unknown, or its facts, peers and processes."""
-    snapshot, earlier = look.now.seen.get(name), look.before.seen.get(name, {})
+    snapshot, earlier = poll.now.seen.get(name), poll.before.seen.get(name, {})
     if snapshot is None:
-        return {"why": look.now.unseen.get(name, "it is not in the cluster, or not connected")}
+        return {"why": poll.now.unseen.get(name, "it is not in the cluster, or not connected")}
     return {
         "facts": [
             ("up", time_text(snapshot["up"])),
@@ -214,7 +214,7 @@ def _detail(look: Look, name: Atom) -> dict[str, Any]:
             ("broadcasts missing", f"{snapshot['missing']:,}"),
             ("malformed messages", f"{snapshot['dropped']:,}"),
         ],
-        "peers": tables.peers(snapshot, earlier, look.now.visitor),
+        "peers": tables.peers(snapshot, earlier, poll.now.client),
         "processes": tables.processes([(snapshot, earlier)], "mailbox", ours=False),
     }
 
@@ -222,32 +222,32 @@ def _detail(look: Look, name: Atom) -> dict[str, Any]:
 # --- the picture ------------------------------------------------------------------------------------------------------
 
 
-def _links(look: Look) -> Iterator[dict[str, Any]]:
+def _links(poll: Poll) -> Iterator[dict[str, Any]]:
     """The traces for Plotly, one for each kind of link. The page colours them, and the trace of the nodes too."""
     for kind, style in reversed(STYLES.items()):  # the strongest on top
         xs: list[float | None] = []
         ys: list[float | None] = []
-        for (a, b), found in look.links.items():
+        for (a, b), found in poll.links.items():
             if found == kind:
-                xs += [look.places[a][0], look.places[b][0], None]  # None ends the line
-                ys += [look.places[a][1], look.places[b][1], None]
+                xs += [poll.places[a][0], poll.places[b][0], None]  # None ends the line
+                ys += [poll.places[a][1], poll.places[b][1], None]
         if xs:
             yield {"kind": kind, "width": style.width, "dash": style.dashes.replace(" ", ","), "x": xs, "y": ys}
 
 
-def _nodes(look: Look, states: Mapping[Atom, str], selected: Atom | None) -> dict[str, Any]:
-    names = list(look.places)
-    rates = {name: node_rate(one, look.before.seen.get(name, {}), "sent") or 0.0 for name, one in look.now.seen.items()}
+def _nodes(poll: Poll, states: Mapping[Atom, str], selected: Atom | None) -> dict[str, Any]:
+    names = list(poll.places)
+    rates = {name: node_rate(one, poll.before.seen.get(name, {}), "sent") or 0.0 for name, one in poll.now.seen.items()}
     top = max(rates.values(), default=0.0) or 1.0
-    short = _shortener(look, limit=MAX_LABEL)
+    short = _shortener(poll, limit=MAX_LABEL)
     return {
         "kind": "nodes",
-        "x": [look.places[name][0] for name in names],
-        "y": [look.places[name][1] for name in names],
+        "x": [poll.places[name][0] for name in names],
+        "y": [poll.places[name][1] for name in names],
         "names": names,
         "labels": [escape(short(name)) for name in names] if len(names) <= MAX_LABELS else [],
-        "sides": [_side(look.places[name][0], short(name)) for name in names],
-        "tips": [f"<b>{escape(name)}</b><br>{escape(_tip(look, Atom(name), rates))}" for name in names],
+        "sides": [_side(poll.places[name][0], short(name)) for name in names],
+        "tips": [f"<b>{escape(name)}</b><br>{escape(_tip(poll, Atom(name), rates))}" for name in names],
         "sizes": [(rates.get(Atom(name), 0.0) / top) ** 0.5 for name in names],  # the area tells the rate
         "states": ["selected" if name == selected else states[Atom(name)] for name in names],
     }
@@ -259,16 +259,16 @@ def _side(x: float, label: str) -> str:
     return "bottom right" if x < EDGE else "bottom left"
 
 
-def _tip(look: Look, name: Atom, rates: dict[Atom, float]) -> str:
-    snapshot = look.now.seen.get(name)
+def _tip(poll: Poll, name: Atom, rates: dict[Atom, float]) -> str:
+    snapshot = poll.now.seen.get(name)
     if snapshot is None:
-        return look.now.unseen[name]
+        return poll.now.unseen[name]
     return f"{rates[name]:,.0f} messages/s, {snapshot['processes']:,} processes, {snapshot['waiting']:,} in mailboxes"
 
 
-def _state(look: Look, name: Atom) -> str:
+def _state(poll: Poll, name: Atom) -> str:
     """The colour of a node: ``well``, ``late`` or ``unseen``."""
-    snapshot = look.now.seen.get(name)
+    snapshot = poll.now.seen.get(name)
     if snapshot is None:
         return "unseen"
     return "late" if snapshot["lag_ms"] >= LATE_MS or snapshot["longest"] >= LONG else "well"

@@ -21,11 +21,11 @@ from harness.waiting import Stuck, until
 PROGRAM: Final = Path(__file__).with_name("program.py")
 PLACES: Final = 4  # on the switch: three hosts, and the successor of one
 DATABASE: Final = PLACES  # the place of the database
-PATIENCE: Final = 100.0  # seconds for anything that must happen, on a machine that is busy
+TIMEOUT: Final = 100.0  # seconds for anything that must happen, on a machine that is busy
 
 
 async def wait_for(condition: Callable[[], object], what: str) -> None:
-    await until(condition, PATIENCE, step=0.1, what=what)
+    await until(condition, TIMEOUT, step=0.1, what=what)
 
 
 class Host:

@@ -25,7 +25,7 @@ from chaos.mixed.story import PAUSE_S, SERVICES, Library, Step, Story, invent
 JOIN_S: Final = 2  # before the first step
 STOP_S: Final = 120  # A graceful stop has a deadline of 115 s.
 SETTLE_S: Final = 50  # Nodes compare their maps every 30 s.
-STEADY_LOOKS: Final = 3  # in a row, a second apart, that must find no violation
+STEADY_POLLS: Final = 3  # in a row, a second apart, that must find no violation
 FAULTS: Final = ("stop", "kill", "freeze", "start")
 HAS_LIBRARY: Final = "halt(case code:which(barrel_p2p) of non_existing -> 1; _ -> 0 end)."
 
@@ -91,13 +91,13 @@ class Cluster:
     async def _settle(self) -> list[Violation]:
         """Wait until the expected state holds steadily. Return what is still wrong after ``SETTLE_S``."""
         deadline = time.monotonic() + SETTLE_S
-        good_looks = 0
-        while good_looks < STEADY_LOOKS:
+        good_polls = 0
+        while good_polls < STEADY_POLLS:
             replies = {peer: await peer.ask("state", SERVICES) for peer in self._living.values()}
             violations = list(checks.of_states(self._story, replies, self._runs))
             if violations and time.monotonic() >= deadline:
                 return violations
-            good_looks = 0 if violations else good_looks + 1
+            good_polls = 0 if violations else good_polls + 1
             await asyncio.sleep(1)
         return []
 

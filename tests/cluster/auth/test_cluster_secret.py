@@ -82,8 +82,8 @@ async def test_a_cluster_with_pins_gets_a_secret_node_by_node(cluster: Cluster) 
 
 async def test_clients_use_the_secret_as_well(cluster: Cluster) -> None:
     db = await cluster.node("db", cluster_secret=OLD)
-    async with client(cluster_secret=OLD, cookie=COOKIE, peers={db.name: db.listen_address}) as visitor:
-        await visitor.connect(db.name)
+    async with client(cluster_secret=OLD, cookie=COOKIE, peers={db.name: db.listen_address}) as client_node:
+        await client_node.connect(db.name)
         assert db.keys.pins == {}
 
 

@@ -39,8 +39,8 @@ async def refuse_each_other(one, other):
 
 
 async def test_the_programs_of_a_user_find_each_other(secret_file, caplog):
-    async with Node(SHOP) as shop, Node("web@localhost") as web, client(contact_nodes=[SHOP]) as visitor:
-        assert await shop.ping(web.name) and await visitor.ping(web.name)
+    async with Node(SHOP) as shop, Node("web@localhost") as web, client(contact_nodes=[SHOP]) as client_node:
+        assert await shop.ping(web.name) and await client_node.ping(web.name)
         assert web.listen_address[0] == "127.0.0.1"
     assert stat.S_IMODE(secret_file.stat().st_mode) == 0o600
     assert not warnings_in(caplog)
@@ -75,8 +75,8 @@ async def test_a_host_name_must_resolve_to_loopback(monkeypatch):
         return {"laptop": ["10.0.0.7", "127.0.0.1"], "server": ["10.0.0.7"], "unknown": []}[host]
 
     monkeypatch.setattr(dns.HostResolver, "__call__", resolve)
-    async with Node("shop@laptop") as shop, client(contact_nodes=["shop@laptop"]) as visitor:
-        assert shop.listen_address[0] == visitor.listen_address[0] == "127.0.0.1"
+    async with Node("shop@laptop") as shop, client(contact_nodes=["shop@laptop"]) as client_node:
+        assert shop.listen_address[0] == client_node.listen_address[0] == "127.0.0.1"
     for name in ("shop@server", "shop@unknown"):
         with pytest.raises(ConfigError, match=LINES):
             await Node(name).start()
@@ -94,8 +94,8 @@ async def test_a_program_without_a_secret_takes_that_of_the_variables(option, mo
     async with Node(WEB, **{option: SECRET}) as web:
         monkeypatch.setenv(f"BARREL_{option.upper()}", SECRET)
         monkeypatch.setenv("BARREL_LISTEN_PORT", "no port")
-        async with Node(SHOP, cookie_file=None) as shop, client() as visitor:
-            assert await shop.ping(web.name) and await visitor.ping(web.name)
+        async with Node(SHOP, cookie_file=None) as shop, client() as client_node:
+            assert await shop.ping(web.name) and await client_node.ping(web.name)
     assert not secret_file.exists()
 
 
@@ -270,7 +270,7 @@ def test_git_takes_nothing_of_a_data_directory():
     assert not [name for name in found if name.startswith(("state/", "data/")) and "/slots" not in name]
 
 
-VISITOR = """
+CLIENT_PROGRAM = """
 import asyncio, os, sys
 from barrel_p2p import BarrelError, client
 
@@ -292,7 +292,7 @@ asyncio.run(main())
 @pytest.mark.slow
 async def test_another_account_stays_out_even_with_the_same_variables(as_root):
     async def visit(user):
-        words = [sys.executable, "-c", VISITOR, str(shop.listen_address[1]), str(user)]
+        words = [sys.executable, "-c", CLIENT_PROGRAM, str(shop.listen_address[1]), str(user)]
         return await asyncio.to_thread(subprocess.check_output, words, text=True, timeout=60)
 
     async with Node(SHOP) as shop:

@@ -1,4 +1,4 @@
-"""A member that stops may dial others for its goodbye, and then end before the handshake does."""
+"""A member that stops may dial others for its stop notice, and then end before the handshake does."""
 
 import pytest
 

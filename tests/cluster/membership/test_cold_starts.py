@@ -122,7 +122,7 @@ async def test_an_upgraded_seed_waits_for_a_member_whose_port_it_does_not_know(p
     async with pod(NAMES[1], listen_port=0, base_backoff_ms=300_000) as member:
         await upgrade_seed(pod, tmp_path, member)
         async with pod(NAMES[0]) as seed:  # it guesses its own port, which is closed on the member's address
-            await asyncio.sleep(2 * machine.FIRST_LOOK)
+            await asyncio.sleep(2 * machine.FIRST_ROUND)
             assert not seed.ready
             await member.join(seed.name, seed.listen_address)
             await until(lambda: seed.ready)

@@ -221,8 +221,8 @@ async def test_a_reader_does_not_wait_for_long_when_the_loop_is_blocked_or_gone(
 ) -> None:
     found: list[dict[str, list[Any]]] = []
     reader, meters = provider()
-    patience = otel.PATIENCE
-    monkeypatch.setattr(otel, "PATIENCE", 3600.0)  # a reader that waits in vain hangs
+    timeout = otel.LOOP_TIMEOUT_S
+    monkeypatch.setattr(otel, "LOOP_TIMEOUT_S", 3600.0)  # a reader that waits in vain hangs
 
     def read() -> None:
         found.append(points(reader))
@@ -232,7 +232,7 @@ async def test_a_reader_does_not_wait_for_long_when_the_loop_is_blocked_or_gone(
         await asyncio.to_thread(read)
         await asyncio.sleep(1.5 * otel.FRESH)
         with monkeypatch.context() as blocked:
-            blocked.setattr(otel, "PATIENCE", patience)
+            blocked.setattr(otel, "LOOP_TIMEOUT_S", timeout)
             asks, ask = [], otel._Readings._read_there
             blocked.setattr(otel._Readings, "_read_there", lambda *args: asks.append(ask(*args)))
             thread = threading.Thread(target=read, daemon=True)

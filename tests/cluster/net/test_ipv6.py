@@ -28,9 +28,9 @@ async def test_members_and_clients_have_ipv6_addresses_in_their_names(cluster: C
     del options["data_dir"]
     async with Node("shop@::1", **options) as shop, Node("web@::1", contact_nodes=["dns:shop@::1"], **options) as web:
         await until(lambda: web.members() == [shop.name, web.name])
-        async with client(contact_nodes=[shop.name], **options) as visitor:
-            assert visitor.name.endswith("@::1")
-            assert await web.ping(visitor.name)
+        async with client(contact_nodes=[shop.name], **options) as client_node:
+            assert client_node.name.endswith("@::1")
+            assert await web.ping(client_node.name)
             assert [path for path in tmp_path.rglob("*") if ":" in path.name] == []
 
 

@@ -66,15 +66,15 @@ async def test_a_client_in_a_cluster_is_reached_but_owns_no_keys(cluster: Cluste
     pid = await Echo.start(node=bob)
     bob.registry.register("echo", pid)
     await until(lambda: bool(alice.registry.lookup("echo")))
-    async with client(cluster, contact_nodes=(alice.name,)) as visitor:
-        assert await call(via("registry", "echo"), "the first call", node=visitor) == "the first call"
+    async with client(cluster, contact_nodes=(alice.name,)) as client_node:
+        assert await call(via("registry", "echo"), "the first call", node=client_node) == "the first call"
         await until(
             lambda: (
-                service_of(visitor, Membership).table.alive(bob.name)
-                and service_of(bob, Membership).table.alive(visitor.name)
+                service_of(client_node, Membership).table.alive(bob.name)
+                and service_of(bob, Membership).table.alive(client_node.name)
             )
         )
-        for node in (alice, bob, visitor):
+        for node in (alice, bob, client_node):
             assert node.members() == node.placement.members() == [alice.name, bob.name]
             assert not set(map(node.placement.owner, range(64))) - {alice.name, bob.name}
         barrel_p2p.spawn(greet, self_pid(), node=stranger)

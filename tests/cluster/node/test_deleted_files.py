@@ -22,7 +22,7 @@ class Cart(Entity):
 
 
 @pytest.fixture(autouse=True)
-def frequent_looks(monkeypatch):
+def frequent_polls(monkeypatch):
     monkeypatch.setattr("barrel_p2p.disk.disk.WATCH_S", 0.02)
 
 

@@ -21,7 +21,7 @@ from barrel_p2p import (
     monitor,
     receive,
 )
-from barrel_p2p.observe.crawl import Source, look
+from barrel_p2p.observe.crawl import Source, fetch_snapshot
 from barrel_p2p.observe.observer import export_observer
 from harness.logs import BLOCKED_LOOP, warnings_in
 from harness.net.ports import reserve_port
@@ -125,7 +125,7 @@ async def test_a_node_with_such_errors_still_shows_its_state(cluster):
             await Folder.ref(fault, node=far).scan(fault)
     with pytest.raises(BarrelError):
         await Folder.ref(NAME.encode(errors="surrogateescape"), node=far).end()
-    assert quotes_name(await look(Source.through(near, far.name), []))
+    assert quotes_name(await fetch_snapshot(Source.through(near, far.name), []))
 
 
 async def test_a_stopped_node_of_this_machine_is_not_taken_for_this_node(cluster, caplog):

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from barrel_p2p import BarrelError, Entity, Node, StoreError, method
-from barrel_p2p.observe.crawl import Source, look
+from barrel_p2p.observe.crawl import Source, fetch_snapshot
 from harness.net.wire import skip_without_namespaces
 
 pytestmark = pytest.mark.slow
@@ -47,7 +47,9 @@ def fill(leave):
 
 
 async def problems(a):
-    return [each["what"] for each in (await look(Source.within(a), []))["problems"] if each["what"] != "blocking"]
+    return [
+        each["what"] for each in (await fetch_snapshot(Source.within(a), []))["problems"] if each["what"] != "blocking"
+    ]
 
 
 async def the_log_of_a_small_map_never_blocks_it():

@@ -187,7 +187,7 @@ def test_graph_draws_nodes_and_links(shell: Shell) -> None:
     titles = [title.text or "" for title in root.iter(f"{space}title")]
     assert any(text.startswith("alice@127.0.0.1 - bob@127.0.0.1: ") for text in titles)
     assert any(text.startswith("carol@127.0.0.1: not observable") for text in titles)
-    assert not any("barrel-" in text for text in titles), "the visitor is no part of the cluster"
+    assert not any("barrel-" in text for text in titles), "the client is no part of the cluster"
     assert shell.run("graph", BOB).startswith("<svg ")
     assert "there is no directory" in shell.run("graph", BOB, "--output", "nowhere/o.svg", status=2)
 

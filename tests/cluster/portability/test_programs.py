@@ -111,9 +111,11 @@ def test_pipes_of_the_command_keep_all_characters(shell: Shell) -> None:
 
 async def test_a_client_leaves_no_directory(cluster: Cluster) -> None:
     alice = await cluster.node("alice")
-    async with client(contact_nodes=[alice.name], cookie=COOKIE, discovery_dir=alice.options.discovery_dir) as visitor:
-        assert await visitor.ping(alice.name)
-    assert not visitor._data_dir.path.exists()
+    async with client(
+        contact_nodes=[alice.name], cookie=COOKIE, discovery_dir=alice.options.discovery_dir
+    ) as client_node:
+        assert await client_node.ping(alice.name)
+    assert not client_node._data_dir.path.exists()
 
 
 @pytest.mark.usefixtures("carrier")

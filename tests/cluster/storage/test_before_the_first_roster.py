@@ -15,7 +15,7 @@ from harness.waiting import until
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("leaving", ["alice", "zoe"], ids=["it has the first name", "the other host founds"])
+@pytest.mark.parametrize("leaving", ["alice", "zoe"], ids=["it has the first name", "the other host bootstraps"])
 async def test_a_host_that_stops_before_there_is_a_roster_hands_its_states_over(cluster: Cluster, leaving: str) -> None:
     nodes = await cluster.neighbours(leaving, "bob")
     file = StateFile(kernel_of(nodes[0]), "entities/cart.db", lambda _: None, repr)

@@ -44,7 +44,7 @@ def server() -> Iterator[Postgres]:
 
 @pytest.fixture
 def url(server: Postgres, monkeypatch: pytest.MonkeyPatch) -> str:
-    monkeypatch.setattr(store_module, "PATIENCE_S", 60.0)  # for a busy machine
+    monkeypatch.setattr(store_module, "REQUEST_TIMEOUT_S", 60.0)  # for a busy machine
     monkeypatch.setattr(batches, "RETRY", Backoff(0.05, 0.2))
     server.start()
     return server.new_schema()
@@ -86,12 +86,12 @@ async def claims_of(store: PostgresStore, count: int) -> list[Claim]:
 
 
 async def error_of(store: PostgresStore, cause: str, claim: Claim | None = None) -> StateUnavailable:
-    """Wait until the store names a cause, and return the error of a request that then runs out of patience."""
+    """Wait until the store names a cause, and return the error of a request that then times out."""
     waiting = asyncio.create_task(store.take("cart", b"other"))
     await until(lambda: cause in store.obstacle("cart", b"other"))
     waiting.cancel()
     with pytest.MonkeyPatch.context() as patch, pytest.raises(StateUnavailable, match=cause) as caught:
-        patch.setattr(store_module, "PATIENCE_S", 0.01)
+        patch.setattr(store_module, "REQUEST_TIMEOUT_S", 0.01)
         await (store.write(claim, b"milk") if claim else store.read("cart", b"ann"))
     return caught.value
 
@@ -501,7 +501,7 @@ async def test_the_fate_is_unknown_if_the_database_stays_away(
     relay: Relay, relayed: PostgresStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (claim,) = await claims_of(relayed, 1)
-    monkeypatch.setattr(store_module, "PATIENCE_S", 1.0)
+    monkeypatch.setattr(store_module, "REQUEST_TIMEOUT_S", 1.0)
     relay.links[-1].loses_answers = relay.refuses = True
     with pytest.raises(StateUnavailable, match="unknown whether the new state was stored"):
         await relayed.write(claim, b"tea")

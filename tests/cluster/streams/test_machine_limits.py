@@ -72,7 +72,7 @@ async def closed_sockets_leave_the_machine_its_ports():
             servers.enter_context(socket.socket()).bind((HOST, 0))
 
 
-async def visitors_who_give_up_on_a_hung_server_free_their_streams():
+async def clients_who_give_up_on_a_hung_server_free_their_streams():
     set_tcp("tcp_fin_timeout", "1")
     tunnel_sockets.KEEP_ALIVE_S, tunnel_sockets.WATCH_S = 1, 0.1
     with socket.create_server((HOST, 0)) as hung:
@@ -81,16 +81,16 @@ async def visitors_who_give_up_on_a_hung_server_free_their_streams():
             reader, patient = await asyncio.open_connection(HOST, port)
             patient.write_eof()
             server, _ = await asyncio.to_thread(hung.accept)
-            with socket.create_connection((HOST, port)) as visitor:
-                visitor.sendall(b"a request")
+            with socket.create_connection((HOST, port)) as client:
+                client.sendall(b"a request")
                 await until(lambda: near.streams.statistics()[far.name].open == 2)
             await until(lambda: near.streams.statistics()[far.name].open == 1)
             with server:
                 server.sendall(b"late")
-            assert await reader.read() == b"late", "a visitor who has only ended its direction stays"
+            assert await reader.read() == b"late", "a client who has only ended its direction stays"
 
 
-async def a_visitor_who_leaves_raises_no_sigpipe():
+async def a_client_who_leaves_raises_no_sigpipe():
     async def download(stream):
         while True:
             await stream.write(b"part of a page")
@@ -107,8 +107,8 @@ async def a_visitor_who_leaves_raises_no_sigpipe():
 STORIES = [
     no_dial_connects_to_itself,
     closed_sockets_leave_the_machine_its_ports,
-    visitors_who_give_up_on_a_hung_server_free_their_streams,
-    a_visitor_who_leaves_raises_no_sigpipe,
+    clients_who_give_up_on_a_hung_server_free_their_streams,
+    a_client_who_leaves_raises_no_sigpipe,
 ]
 
 

@@ -55,7 +55,7 @@ async def test_a_node_that_may_follow_an_earlier_voter_waits_for_a_lease(change,
 async def test_a_save_and_the_end_of_the_cluster_wait_for_no_timer_of_production(monkeypatch):
     monkeypatch.setattr("barrel_p2p.entities.hosts.discovery.SETTLE_S", 3600)
     monkeypatch.setattr("barrel_p2p.testing.local.SETTLE_S", 3600)
-    monkeypatch.setattr("barrel_p2p.storage.embedded.founding.REPEAT_S", 3600)
+    monkeypatch.setattr("barrel_p2p.storage.embedded.bootstrap.REPEAT_S", 3600)
     turns = []
     turn = RosterMachine._turn
 

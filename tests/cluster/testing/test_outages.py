@@ -49,7 +49,7 @@ class Total(GenServer):
         return self.total
 
 
-async def test_a_killed_node_says_no_goodbye(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_killed_node_sends_no_stop_notice(caplog: pytest.LogCaptureFixture) -> None:
     async with LocalCluster(2, lease_ms=60_000) as cluster:
         alice, bob = cluster.nodes
         busy: list[str] = []

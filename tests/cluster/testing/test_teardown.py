@@ -12,7 +12,7 @@ from harness.internals import service_behind
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["none", "kill", "partition"])
 async def test_the_end_of_a_cluster_neither_waits_nor_hides_the_failure(fault, caplog, monkeypatch):
-    monkeypatch.setattr("barrel_p2p.pubsub.sender.PATIENCE_POLLS", 10**6)
+    monkeypatch.setattr("barrel_p2p.pubsub.sender.MAX_IDLE_POLLS", 10**6)
     hangs = asyncio.Event()
 
     class Agent(Entity):

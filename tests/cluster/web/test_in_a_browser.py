@@ -123,7 +123,7 @@ async def dashboard(node, **options):
 
 
 @pytest.fixture(autouse=True)
-def fresh_looks(monkeypatch):
+def fresh_polls(monkeypatch):
     monkeypatch.setattr(watch, "MAX_PAUSE_S", 0.1)
 
 
@@ -401,8 +401,8 @@ async def test_a_phone_shows_names_as_they_are_and_keeps_the_numbers_in_view(clu
         await Worker.start(name=Atom(name), node=alice)
         alice.registry.register(name, await Worker.start(node=alice))
     contact = {"contact_nodes": [alice.name], "peers": {alice.name: alice.listen_address}}
-    async with client(cookie=COOKIE, **contact) as visitor, dashboard(alice, viewport=PHONE) as (page, _):
-        link = page.locator(f"#nodes a[title='{visitor.name}']")
+    async with client(cookie=COOKIE, **contact) as client_node, dashboard(alice, viewport=PHONE) as (page, _):
+        link = page.locator(f"#nodes a[title='{client_node.name}']")
         await expect(link).to_contain_text("…")
         await page.locator("#nodes").get_by_text(alice.name).click()
         await expect(page.locator("#detail h2")).to_have_text(alice.name)
@@ -416,4 +416,4 @@ async def test_a_phone_shows_names_as_they_are_and_keeps_the_numbers_in_view(clu
             .filter((part) => part.scrollWidth > part.clientWidth).map((part) => part.id)"""
         assert await page.evaluate(too_wide) == []
         await link.click()
-        await expect(page.locator("#detail h2")).to_have_text(visitor.name)
+        await expect(page.locator("#detail h2")).to_have_text(client_node.name)

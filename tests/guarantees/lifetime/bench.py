@@ -107,14 +107,14 @@ class Bench:
         options: Options of the nodes.
 
     Attributes:
-        patience_s: An operation that takes longer hangs.
+        timeout_s: An operation that takes longer hangs.
         pid: A server on ``node``.
         promised: The keys that have to arrive in ``peer_map``.
     """
 
     def __init__(self, world, caplog, **options):
         self.world = world
-        self.patience_s = PROMPT_S if world else LIMIT
+        self.timeout_s = PROMPT_S if world else LIMIT
         self._caplog = caplog
         self._options = {"cookie": "secret", "discovery_dir": "discovery"}
         self._outages = Outages()

@@ -65,7 +65,7 @@ async def undo(operation, bench, result):
 
 async def error_of(task, bench):
     """Wait for a task that nobody has cancelled. Return the error of the library that it raises, or None."""
-    await asyncio.wait([task], timeout=bench.patience_s)
+    await asyncio.wait([task], timeout=bench.timeout_s)
     holds(not task.cancel(), "it hangs")
     holds(not task.cancelled(), "it raises CancelledError, although nobody has cancelled it")
     error = task.exception()

@@ -21,7 +21,7 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 
 PRELOADED = ("dispatch", "call", "doctor", "graph", "keys", "ping", "top")
-PATIENCE = 60  # seconds until SIGALRM ends a command
+TIMEOUT = 60  # seconds until SIGALRM ends a command
 
 
 def run(words: Sequence[str], directory: Path, environ: Mapping[str, str]) -> tuple[int, str]:
@@ -58,7 +58,7 @@ def _serve() -> None:
 
 def _become_command(words: list[str], directory: str, environ: dict[str, str], output: str) -> None:
     """Ends with ``SystemExit``, so the interpreter shuts down as usual."""
-    signal.alarm(PATIENCE)
+    signal.alarm(TIMEOUT)
     with open(os.devnull) as nothing, open(output, "a") as file:
         for stream, replacement in ((sys.stdin, nothing), (sys.stdout, file), (sys.stderr, file)):
             os.dup2(replacement.fileno(), stream.fileno())

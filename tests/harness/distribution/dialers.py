@@ -25,7 +25,7 @@ from .otp_table import CREATION, Nok, OtpTable
 STEP = 7.0  # seconds for a dial to be answered and for each step of the handshake
 PROBE = 1.0
 IDLE = 60.0  # after which a silent connection is lost
-PATIENCE = 7.0
+TIMEOUT = 7.0
 
 
 class End:
@@ -72,7 +72,7 @@ class Node:
         self.creation = creation
         self.table = Arbiter(
             name,
-            patience=PATIENCE,
+            timeout=TIMEOUT,
             max_incoming=world.limit_of_names,
             max_wanted=world.limit_of_names,
             asks=world.asks,

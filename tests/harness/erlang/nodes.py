@@ -24,7 +24,7 @@ from harness.waiting import Stuck, block_until
 
 COOKIE = "interop-cookie"
 HOST = "127.0.0.1"
-PATIENCE = 30.0  # seconds for one answer of a node on a busy machine
+TIMEOUT = 30.0  # seconds for one answer of a node on a busy machine
 
 # Reads lines of expressions, evaluates them in one process, and prints each value on one line.
 LOOP = """
@@ -71,7 +71,7 @@ class Epmd:
         epmd = [*self.inside, needs.program("epmd"), "-port", str(self.port)]
         self.process = subprocess.Popen([*epmd, "-address", self.host])  # it listens on 127.0.0.1, too
         names = [*epmd, "-names"]  # fails until epmd listens
-        block_until(lambda: subprocess.run(names, capture_output=True).returncode == 0, PATIENCE)
+        block_until(lambda: subprocess.run(names, capture_output=True).returncode == 0, TIMEOUT)
 
     def port_of(self, alive: str) -> int:
         """The port of a node, by PORT_PLEASE2_REQ."""
@@ -91,7 +91,7 @@ class Epmd:
         return epmd
 
     def _open(self) -> socket.socket:
-        return socket.create_connection((self.host, self.port), timeout=PATIENCE)
+        return socket.create_connection((self.host, self.port), timeout=TIMEOUT)
 
     def kill(self) -> None:
         if self.process is not None:

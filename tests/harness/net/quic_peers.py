@@ -200,7 +200,7 @@ class Child(Command):
 @contextlib.asynccontextmanager
 async def child(*, port: int = 0, **options: int) -> AsyncIterator[Child]:
     words = [sys.executable, "-m", "harness.net.quic_peers", json.dumps({"port": port, **options})]
-    with Child("the peer", words, patience=20, cwd=ROOT / "tests") as peer:
+    with Child("the peer", words, timeout=20, cwd=ROOT / "tests") as peer:
         peer.port = await peer.answer()
         yield peer
 

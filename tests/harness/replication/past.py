@@ -36,7 +36,7 @@ def give_past(hosts, count=YEAR):
     rows = write_past(past_members(count, hosts[0].wall_ms()))
     for host in hosts:
         for state in states_with_past(host).values():
-            state.believe_past(rows, host.wall_ms())
+            state.merge_past_rows(rows, host.wall_ms())
 
 
 def skip_time(world, seconds):

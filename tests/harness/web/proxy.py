@@ -1,4 +1,4 @@
-"""A reverse proxy that can leave its visitors without an answer, or give them its own error page."""
+"""A reverse proxy that can leave its clients without an answer, or give them its own error page."""
 
 import asyncio
 import threading
@@ -20,7 +20,7 @@ class Proxy:
         self._thread = threading.Thread(target=lambda: asyncio.run(self._serve()))
 
     def hang(self):
-        """Swallow what visitors send. A connection that has lost bytes stays silent for good."""
+        """Swallow what clients send. A connection that has lost bytes stays silent for good."""
         self._mode = "hangs"
 
     def fail(self):
@@ -46,22 +46,22 @@ class Proxy:
         await stopped.wait()
         listener.close()
 
-    async def _carry(self, requests, to_visitor):
+    async def _carry(self, requests, to_client):
         answers, to_server = await asyncio.open_connection(self._server.hostname, self._server.port)
-        answering = asyncio.create_task(self._answer(answers, to_visitor))
+        answering = asyncio.create_task(self._answer(answers, to_client))
         with suppress(OSError, asyncio.CancelledError):
             while (data := await requests.read(1 << 16)) and self._mode == "passes":
                 to_server.write(data)
             answering.cancel()
             if data and self._mode == "fails":
-                to_visitor.write(_ERROR.encode())
+                to_client.write(_ERROR.encode())
             else:
                 await requests.read()
-        to_visitor.close()
+        to_client.close()
         to_server.close()
 
-    async def _answer(self, answers, to_visitor):
+    async def _answer(self, answers, to_client):
         with suppress(OSError):
             while data := await answers.read(1 << 16):
-                to_visitor.write(data)
-        to_visitor.close()
+                to_client.write(data)
+        to_client.close()

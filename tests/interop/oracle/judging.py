@@ -13,7 +13,7 @@ from interop.oracle.scripts import LARGE, REASONS, script_of
 #: The chances of a pause after each step of the actor, and before each event of another process.
 PACES = [(1, 0), (0, 1), (0, 0), (1, 1), *[(0.5, 0), (0.5, 0.5), (0, 0.5)] * 4]
 REPEATS = 2  # A pause of the machine can cause a difference once.
-PAUSES_S = (0, 0.003, 0.02)  # between two looks; a slower look gives a late event time to arrive
+PAUSES_S = (0, 0.003, 0.02)  # between two polls; a slower poll gives a late event time to arrive
 
 
 @dataclass

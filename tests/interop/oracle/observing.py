@@ -13,7 +13,7 @@ from barrel_p2p import Atom, Pid, Reference
 from interop.oracle.scripts import GLOBALS, GROUPS, NAMES, ROOTS, walk, with_atoms
 
 SETTLE_S = 15  # Then the observation says that the nodes haven't settled.
-QUIET_LOOKS = 3  # Each look includes a round trip between the nodes.
+QUIET_POLLS = 3  # Each poll includes a round trip between the nodes.
 POLL_S = 0.002
 
 
@@ -91,13 +91,13 @@ class Side:
         views = {}
         children = {}
         for here, peer in itertools.cycle(["ab", "ba"]):
-            must_wait = quiet > QUIET_LOOKS or self.events[-1:] == [("busy",)]
+            must_wait = quiet > QUIET_POLLS or self.events[-1:] == [("busy",)]
             await asyncio.sleep(pause or (POLL_S if must_wait else 0))
             if quiet == 1:  # A supervisor answers only when it has done its work.
                 children = await self._children()
             has_news, views[here] = await self._look(here, peer)
             quiet = 0 if has_news else quiet + 1
-            is_quiet = quiet >= QUIET_LOOKS and self.actor not in self.alive
+            is_quiet = quiet >= QUIET_POLLS and self.actor not in self.alive
             is_settled = is_quiet and all(views["a"][name] == views["b"][name] for name in GLOBALS + GROUPS)
             if is_settled or time.monotonic() > deadline:
                 names = {("name", node, name): holder for node in views for name, holder in views[node].items()}

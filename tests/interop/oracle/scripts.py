@@ -191,8 +191,8 @@ class _Writer:
         spec = self.spec(kind, self.home[parent], starter, parent + ".")
         self.made["child", parent].append(spec[1])
         restart = self.one("permanent", *RESTARTS)
-        patience_ms = 30 if kind == "puppet" else 5000  # A puppet that traps exits ignores its supervisor.
-        shutdown = "infinity" if kind == "supervisor" else self.one("brutal_kill", patience_ms, patience_ms)
+        timeout_ms = 30 if kind == "puppet" else 5000  # A puppet that traps exits ignores its supervisor.
+        shutdown = "infinity" if kind == "supervisor" else self.one("brutal_kill", timeout_ms, timeout_ms)
         return spec, restart, shutdown, may_be_significant and restart != "permanent" and self.flag()
 
     # --- steps --------------------------------------------------------------------------------------------------------

@@ -17,7 +17,7 @@ from interop.oracle import steps
 from interop.oracle.observing import Side
 from interop.oracle.scripts import with_atoms
 
-PATIENCE_S = 60  # for one answer on a busy machine
+TIMEOUT_S = 60  # for one answer on a busy machine
 
 
 def otp_release():
@@ -52,7 +52,7 @@ class _PythonStages:
     async def ask(self, node, *step):
         answer = asyncio.Future()
         self._requests[node].put_nowait((with_atoms(step), answer))
-        return await asyncio.wait_for(answer, PATIENCE_S)
+        return await asyncio.wait_for(answer, TIMEOUT_S)
 
     async def _stage(self, node):
         while True:
@@ -100,6 +100,6 @@ class _ErlangStages:
         process = self._processes[node]
         request = encode(with_atoms(step))
         process.stdin.write(len(request).to_bytes(4) + request)
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             size = int.from_bytes(await process.stdout.readexactly(4))
             return decode(await process.stdout.readexactly(size))

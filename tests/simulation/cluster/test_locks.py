@@ -113,7 +113,7 @@ async def test_an_error_or_a_kill_releases_the_lock_and_resign_does_not(world):
 
 @pytest.mark.slow
 @story
-async def test_a_timeout_names_its_obstacle(world):
+async def test_a_timeout_says_what_it_waited_for(world):
     first, second, third = await voters(world)
     held = await holding(world, first, 5)
     for host in first, second:

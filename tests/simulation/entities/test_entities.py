@@ -21,7 +21,7 @@ SEEDS = seeds(1, first=1)
 
 KIND = "conversation"
 LEASE = 2.0
-PATIENCE = 25.0  # of a client
+TIMEOUT = 25.0  # of a client
 NETWORK = Network(latency_ms=(1, 20), jitter_ms=2, loss=0.005)
 
 
@@ -89,7 +89,7 @@ class Conversations:
         if not any("always" in host.node.entities.running(KIND) for host in self.hosts):
             self.problems.append("the key that always runs doesn't run")
         for key, lines in self.lines.items():
-            self.check_lines(lines, await self.hosts[0].run(call, entity(KIND, key), "read", PATIENCE))
+            self.check_lines(lines, await self.hosts[0].run(call, entity(KIND, key), "read", TIMEOUT))
         return self.problems
 
     def check_gauges(self):
@@ -119,7 +119,7 @@ class Conversations:
             host = self.rng.choice(self.live())
             lines.append(line := Line(f"{key}-{len(lines)}", len(lines), host.node, self.world.now))
             try:
-                await host.run(call, entity(KIND, key), line.text, PATIENCE)
+                await host.run(call, entity(KIND, key), line.text, TIMEOUT)
                 line.fate = "acknowledged"
             except BarrelError as error:
                 if isinstance(error, CallTimeout) and "not sent" in str(error):

@@ -69,18 +69,18 @@ class Worker:
 
     async def take_turn(self):
         lock = (self.rng.choice(RESOURCES), next(self.history.numbers))
-        patience_s = 2 * self.rng.random() ** 5
+        timeout_s = 2 * self.rng.random() ** 5
         match self.rng.choice(["wait", "wait", "time out", "cancel", "retry"]):
             case "wait":
                 async with self.locks.trans(lock):
                     await self.hold(lock)
             case "time out":
                 with suppress(CallTimeout):
-                    async with self.locks.trans(lock, timeout=patience_s):
+                    async with self.locks.trans(lock, timeout=timeout_s):
                         await self.hold(lock)
             case "cancel":
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(patience_s), self.locks.trans(lock):
+                    async with asyncio.timeout(timeout_s), self.locks.trans(lock):
                         await self.hold(lock)
             case "retry":
                 if await self.locks.set_lock(lock, retries=self.rng.randrange(3)):

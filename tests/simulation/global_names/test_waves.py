@@ -17,17 +17,17 @@ async def test_a_late_echo_does_not_hide_a_client_that_a_later_wave_has_reported
     client = await world.client(contact_nodes=[origin.name])
     await asyncio.sleep(3)
     waves = service_of(origin.node, GlobalService)._names._waves
-    patient_began = asyncio.Event()
+    fallback_began = asyncio.Event()
     client_reported = asyncio.Event()
 
-    async def echo(question, missing, *, is_patient=False):
-        if is_patient:
-            patient_began.set()
+    async def echo(question, missing, *, outlasts_silence=False):
+        if outlasts_silence:
+            fallback_began.set()
             await client_reported.wait()
             return {origin.name: "free", busy.name: "free"}, {}
         if client.name in missing:
             return {client.name: "taken"}, {}
-        if not patient_began.is_set():
+        if not fallback_began.is_set():
             return {origin.name: "free"}, {}
         client_reported.set()
         return {origin.name: "free"}, {client.name: waves._table[client.name].creation}

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from barrel_p2p.copies.user_replica import PREFIX
-from barrel_p2p.replication.driver import STOP_PATIENCE_S
+from barrel_p2p.replication.driver import STOP_PEER_TIMEOUT_S
 from barrel_p2p.replication.pulls import NEARLY_EMPTY
 from harness.replication.replicas import Tally
 from harness.stories import story
@@ -270,4 +270,4 @@ async def test_a_stop_waits_only_once_for_a_silent_copy(world, writer):
     hosts[1 - writer].power_off()
     began = world.now
     await hosts[writer].stop()
-    assert world.now - began < STOP_PATIENCE_S + 1
+    assert world.now - began < STOP_PEER_TIMEOUT_S + 1

@@ -154,7 +154,7 @@ async def test_a_leader_that_returns_has_the_greatest_token_at_once(world):
 
 @pytest.mark.slow
 @story
-async def test_a_detour_that_has_failed_is_not_taken_again(world):
+async def test_a_relay_that_has_failed_is_not_taken_again(world):
     reader, relay, _, holder = hosts = await world.cluster(4)
     await world.until(lambda: all(len(host.node.active_view()) == 3 for host in hosts))
     names = [f"map{number}" for number in range(10)]

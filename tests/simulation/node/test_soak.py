@@ -24,17 +24,17 @@ def test_nothing_grows_in_three_days():
                 host.jump_clock(3600)
             if hour == 10:
                 await hosts[2].restart()
-            visitor = world.host(f"client-{world.rng.randbytes(FINGERPRINT_DIGITS // 2).hex()}")
-            visitor.jump_clock(3600 * (hour + 1))
-            await visitor.start(contact_nodes=[host.name for host in hosts])
-            await visitor.run(load.visit, visitor.node, f"visitor {hour}")
-            await visitor.stop()
+            client = world.host(f"client-{world.rng.randbytes(FINGERPRINT_DIGITS // 2).hex()}")
+            client.jump_clock(3600 * (hour + 1))
+            await client.start(contact_nodes=[host.name for host in hosts])
+            await client.run(load.visit, client.node, f"client {hour}")
+            await client.stop()
             await asyncio.gather(*(host.run(load.log_in, host.node, f"{host.name} {hour}") for host in hosts))
             await asyncio.sleep(STEP_S)
             if hour >= 36 and not hour % 4:
                 samples.append(load.table_sizes(hosts[0].node))
         # Tombstones go when version vectors are exchanged, every 15 steps. Four samples span such a cycle.
-        return load.grown(samples[:4], samples[-4:], margin=5)  # an entry for each visitor would add 20
+        return load.grown(samples[:4], samples[-4:], margin=5)  # an entry for each client would add 20
 
     grown = World().play(soak, limit=10_000)
     assert not grown, "\n".join(grown)

@@ -1,4 +1,4 @@
-"""How rosters are founded, shrink, split and meet, and what callers see meanwhile."""
+"""How rosters are bootstrapped, shrink, split and meet, and what callers see meanwhile."""
 
 import asyncio
 
@@ -186,12 +186,12 @@ async def test_a_kind_that_takes_no_state_needs_no_roster(world):
     assert roster_of(host) is None
 
 
-# --- founding ---------------------------------------------------------------------------------------------------------
+# --- bootstrap --------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.slow
 @story
-async def test_a_new_host_founds_nothing_while_a_contact_is_away(world):
+async def test_a_new_host_bootstraps_nothing_while_a_contact_is_away(world):
     old, new = world.host("old"), world.host("new")
     await old.start(lines())
     await ask(old, "before")

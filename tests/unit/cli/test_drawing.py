@@ -15,11 +15,11 @@ from barrel_p2p.observe.overlay import layout, links_of
 from barrel_p2p.term.types import Atom, Pid
 from harness.observe.snapshots import peer, snapshot
 
-A, B, C, VISITOR = Atom("a@h"), Atom("b@h"), Atom("c@h"), Atom("barrel@h")
+A, B, C, CLIENT = Atom("a@h"), Atom("b@h"), Atom("c@h"), Atom("barrel@h")
 
 
 def cluster(*snapshots: dict[str, Any], **unseen: str) -> Cluster:
-    return Cluster(VISITOR, {one["node"]: one for one in snapshots}, {Atom(f"{n}@h"): why for n, why in unseen.items()})
+    return Cluster(CLIENT, {one["node"]: one for one in snapshots}, {Atom(f"{n}@h"): why for n, why in unseen.items()})
 
 
 # --- the picture ------------------------------------------------------------------------------------------------------
@@ -35,7 +35,7 @@ def test_a_link_is_what_both_sides_say() -> None:
 
 
 def test_a_channel_outside_the_overlay_is_one_on_demand_and_strangers_count_by_one_side() -> None:
-    found = links_of(cluster(snapshot(A, peers=(B, C, VISITOR)), snapshot(B, peers=(A,)), c="silent"))
+    found = links_of(cluster(snapshot(A, peers=(B, C, CLIENT)), snapshot(B, peers=(A,)), c="silent"))
     assert found == {(A, B): "demand", (A, C): "demand"}
 
 

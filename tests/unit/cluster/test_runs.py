@@ -10,8 +10,8 @@ import pytest
 from barrel_p2p.cluster.placement.rendezvous import RING_SIZE, partition
 from barrel_p2p.cluster.reminders.kinds import check
 from barrel_p2p.cluster.reminders.runs import (
+    CLOCK_CHECK_MS,
     HANDOVER_S,
-    LOOK_MS,
     PER_TURN,
     RETRY_S,
     STALE,
@@ -114,7 +114,7 @@ def test_reminders_that_must_wait_hold_up_no_others(world: RunsModel) -> None:
 
 def test_a_wall_clock_that_is_set_is_noticed_within_a_minute(world: RunsModel) -> None:
     world.remind("tomorrow", 86_400_000)
-    assert list(world.timers.values()) == [LOOK_MS / 1000]
+    assert list(world.timers.values()) == [CLOCK_CHECK_MS / 1000]
 
 
 @pytest.mark.parametrize("due", [False, True])

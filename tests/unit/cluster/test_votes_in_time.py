@@ -363,7 +363,7 @@ def test_only_a_candidate_that_lacks_answers_asks_for_a_full_lease(voters, block
     assert refusal.message[4] == blocked_s * 1000
 
 
-def test_a_refusal_ends_the_patience_of_a_candidate(network: Network) -> None:
+def test_a_refusal_ends_the_extended_attempt_of_a_candidate(network: Network) -> None:
     network.cut = {C, D, E}
     network.stand(A)
     network.run(ATTEMPT_S + PAUSE_S)

@@ -112,8 +112,8 @@ def test_an_empty_throttle_stays_congested_until_it_has_rejected_nothing_between
     """One long turn of the caller can empty a throttle. Admitting the rush again would make the next one longer."""
     target = Target(1)
     target.run(5, [4 * CAPACITY])
-    first_look, (throttle,) = target.now, target.throttles
+    first_check, (throttle,) = target.now, target.throttles
     target.run(0.1, [4 * CAPACITY])
     target.run(3, [0])
-    assert throttle.is_empty() and throttle.is_congested(first_look, target.now)
+    assert throttle.is_empty() and throttle.is_congested(first_check, target.now)
     assert not throttle.is_congested(target.now, target.now + STEP)

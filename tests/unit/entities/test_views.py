@@ -86,7 +86,7 @@ def test_a_silent_peer_holds_no_keys():
     assert alice.views.holder(key) is None and alice.orphans == [key.term]
 
 
-def test_a_quorum_that_ends_with_a_goodbye_is_reported_once():
+def test_a_quorum_that_ends_with_a_stop_notice_is_reported_once():
     alice = Alice(B, C, D, quorum=3)
     alice.hears(B)
     alice.hears(C)

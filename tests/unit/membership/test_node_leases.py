@@ -6,7 +6,15 @@ import pytest
 
 from barrel_p2p.membership import node_leases
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
-from barrel_p2p.membership.node_leases import MAX_AHEAD_MS, MAX_LEASE_MS, REMEMBER_MS, Goodbye, Heard, NodeLeases, Tick
+from barrel_p2p.membership.node_leases import (
+    MAX_AHEAD_MS,
+    MAX_LEASE_MS,
+    REMEMBER_MS,
+    Heard,
+    NodeLeases,
+    StopNotice,
+    Tick,
+)
 from barrel_p2p.term.types import Atom
 
 WALL_MS = 1_795_337_344_000
@@ -54,7 +62,7 @@ class Line:
         self.ahead[name] = ahead_ms
         self.running[name] = True
 
-    def who_believe_in(self, name: Atom) -> list[Atom]:
+    def who_count_alive(self, name: Atom) -> list[Atom]:
         return [other for other in self.names if self.running[other] and self.leases[other].alive(name)]
 
 
@@ -65,16 +73,16 @@ def test_a_node_that_restarts_with_an_earlier_clock_is_alive_again_at_once(crash
     first = line.names[0]
     line.ahead[first] = 5 * HOUR_MS
     line.tick(10)
-    assert line.who_believe_in(first) == line.names
+    assert line.who_count_alive(first) == line.names
     if not crashed:
-        line.leases[first].write(Goodbye(), line.wall_ms(first))
+        line.leases[first].write(StopNotice(), line.wall_ms(first))
         line.tell(first)
     line.running[first] = False
     line.tick(20)
-    assert line.who_believe_in(first) == []
+    assert line.who_count_alive(first) == []
     line.restart(first, ahead_ms=0)
     line.tick(10)
-    assert line.who_believe_in(first) == line.names
+    assert line.who_count_alive(first) == line.names
     assert not line.refused
 
 
@@ -91,29 +99,29 @@ def test_a_number_that_its_node_refuses_is_forgotten_in_time() -> None:
     line.running[third] = True
     line.restart(first, ahead_ms=-10 * HOUR_MS)
     line.tick(REMEMBER_MS // TICK_MS + 20)
-    assert line.who_believe_in(first) == line.names
+    assert line.who_count_alive(first) == line.names
 
 
-def test_who_said_goodbye_does_not_come_back_by_a_copy() -> None:
+def test_a_stopped_node_does_not_come_back_by_a_copy() -> None:
     alice, bob = (NodeLeases(Atom(name), lease_ms=LEASE_MS) for name in ("alice@h", "bob@h"))
     alice.write(Tick(TICK_MS, beat=True), WALL_MS)
     bob.write(Heard(alice.heartbeats()), WALL_MS)
-    alice.write(Goodbye(), WALL_MS)
+    alice.write(StopNotice(), WALL_MS)
     for copy in alice.snapshot(WALL_MS + 1, python=True):
         bob.merge(copy, WALL_MS + 1)
     assert not bob.alive(Atom("alice@h"))
 
 
-def test_a_goodbye_passes_on_from_neighbour_to_neighbour() -> None:
+def test_a_stop_notice_passes_on_from_neighbour_to_neighbour() -> None:
     """A broadcast may have to go through a node that stops as well."""
     line = Line(4)
     first = line.names[0]
     line.tick(8)
-    line.leases[first].write(Goodbye(), line.wall_ms(first))
+    line.leases[first].write(StopNotice(), line.wall_ms(first))
     line.tell(first)
     line.running[first] = False
     line.tick(3)
-    assert line.who_believe_in(first) == []
+    assert line.who_count_alive(first) == []
 
 
 def test_a_late_word_does_not_wake_the_dead() -> None:
@@ -122,12 +130,12 @@ def test_a_late_word_does_not_wake_the_dead() -> None:
     line.tick(5)
     late = line.leases[first].heartbeats() or {first: (line.wall_ms(first), 10_000, 1)}
     line.tick(1)
-    line.leases[first].write(Goodbye(), line.wall_ms(first))
+    line.leases[first].write(StopNotice(), line.wall_ms(first))
     line.tell(first)
     line.running[first] = False
     line.leases[second].write(Heard(late), line.wall_ms(second))
     line.tick(5)
-    assert line.who_believe_in(first) == []
+    assert line.who_count_alive(first) == []
 
 
 def test_a_restart_is_told_even_if_the_lease_has_not_ended() -> None:
@@ -171,15 +179,15 @@ def test_a_node_is_dead_once_when_its_lease_ends_and_is_forgotten_later() -> Non
     assert not here.knows(BOB) and not here.alive(BOB) and here.alive(ALICE)
 
 
-def test_a_goodbye_is_broadcast_and_ends_the_lease_at_once() -> None:
+def test_a_stop_notice_is_broadcast_and_ends_the_lease_at_once() -> None:
     here = NodeLeases(ALICE, lease_ms=LEASE_MS, since_tick_ms=lambda: 300)
     there = NodeLeases(BOB, lease_ms=LEASE_MS, creation=7)
     [copy] = there.snapshot(WALL_MS, python=True)
     assert here.merge(copy, WALL_MS).changes == [NodeAlive(BOB)] and here.creation(BOB) == 7
-    [goodbye] = there.write(Goodbye(), WALL_MS).broadcast
-    assert here.merge(goodbye, WALL_MS).changes == [NodeDead(BOB)]
-    assert here.heartbeats() == goodbye, "it is passed on"
-    assert NodeLeases(CAROL, lease_ms=LEASE_MS).merge(goodbye, WALL_MS).changes == []
+    [notice] = there.write(StopNotice(), WALL_MS).broadcast
+    assert here.merge(notice, WALL_MS).changes == [NodeDead(BOB)]
+    assert here.heartbeats() == notice, "it is passed on"
+    assert NodeLeases(CAROL, lease_ms=LEASE_MS).merge(notice, WALL_MS).changes == []
     assert list(there.snapshot(WALL_MS, python=False)) == []
 
 
@@ -234,7 +242,7 @@ def with_dead_bob(dead_ms: int) -> NodeLeases:
 
 
 @pytest.mark.parametrize("is_known", [True, False])
-def test_a_lease_that_has_run_out_is_passed_on_as_neither_a_goodbye_nor_a_renewal(is_known: bool) -> None:
+def test_a_lease_that_has_run_out_is_passed_on_as_neither_a_stop_notice_nor_a_renewal(is_known: bool) -> None:
     there = NodeLeases(CAROL, lease_ms=LEASE_MS)
     if is_known:
         there.write(Heard({BOB: (WALL_MS - 1, TICK_MS, 1)}), WALL_MS)

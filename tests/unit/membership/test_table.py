@@ -51,7 +51,7 @@ def test_only_a_lease_makes_a_member():
     assert [change.lease for change in ann.changes] == [None, NodeAlive(BOB), None, NodeDead(BOB)]
 
 
-def test_a_goodbye_or_a_later_run_ends_a_run():
+def test_a_stop_notice_or_a_later_run_ends_a_run():
     ann = Observer()
     ann.hear(BOB, 7)
     ann.evidence.connected(BOB, 8, 0.0, is_client=False)

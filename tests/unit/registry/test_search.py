@@ -25,7 +25,7 @@ from barrel_p2p.registry.search import (
     Request,
     Requested,
     Search,
-    Sought,
+    SearchStarted,
     decode_answer,
     decode_request,
     encode_answer,
@@ -69,7 +69,7 @@ class Node:
 
 def test_a_few_neighbours_are_asked_at_once_and_the_others_when_those_know_nothing() -> None:
     node = Node()
-    asks = node.tell(Sought("user", NAME, NEIGHBOURS))
+    asks = node.tell(SearchStarted("user", NAME, NEIGHBOURS))
     assert [ask.request for ask in asks] == [Request(NAME, 4, HERE, (HERE,))] * RACE
     for number in range(len(NEIGHBOURS) - 1):
         asks += node.tell(Answered(asks[number].ref, None))
@@ -79,9 +79,13 @@ def test_a_few_neighbours_are_asked_at_once_and_the_others_when_those_know_nothi
 
 def test_the_first_answer_ends_the_search_for_all_who_wait_for_that_name() -> None:
     node = Node()
-    first, second, *_ = node.tell(Sought("one", NAME, NEIGHBOURS))
-    [other] = node.tell(Sought("stranger", "another name", [PEER]))
-    assert node.tell(Sought("two", NAME, NEIGHBOURS)) == [] == node.tell(Sought("three", NAME.encode(), NEIGHBOURS))
+    first, second, *_ = node.tell(SearchStarted("one", NAME, NEIGHBOURS))
+    [other] = node.tell(SearchStarted("stranger", "another name", [PEER]))
+    assert (
+        node.tell(SearchStarted("two", NAME, NEIGHBOURS))
+        == []
+        == node.tell(SearchStarted("three", NAME.encode(), NEIGHBOURS))
+    )
     assert node.tell(Abandoned("two")) == []
     assert node.tell(Answered(first.ref, WHERE)) == [Found("one", WHERE), Found("three", WHERE)]
     assert node.tell(Answered(first.ref, WHERE)) == [] == node.tell(Answered(second.ref, WHERE)), "too late"
@@ -91,7 +95,7 @@ def test_the_first_answer_ends_the_search_for_all_who_wait_for_that_name() -> No
 
 def test_a_search_ends_when_its_time_is_over() -> None:
     node = Node()
-    node.tell(Sought("user", NAME, NEIGHBOURS))
+    node.tell(SearchStarted("user", NAME, NEIGHBOURS))
     node.asked(ttl=3)
     (ours, ours_at), (theirs, theirs_at) = node.timers.items()
     assert (ours_at, theirs_at) == (NOW + WAIT_S, NOW + 2 * HOP_WAIT_S)
@@ -101,7 +105,7 @@ def test_a_search_ends_when_its_time_is_over() -> None:
 
 def test_a_lost_neighbour_is_neither_awaited_nor_asked() -> None:
     node = Node()
-    asks = node.tell(Sought("user", NAME, NEIGHBOURS))
+    asks = node.tell(SearchStarted("user", NAME, NEIGHBOURS))
     lost, last = sorted(set(NEIGHBOURS) - {ask.peer for ask in asks})
     assert node.tell(PeerLost(lost)) == []
     assert [ask.peer for ask in node.tell(PeerLost(asks[0].peer))] == [last]

@@ -21,11 +21,11 @@ class Host:
         self.passed = 0
         self.wrong_ms = 0
 
-    def look(self) -> None:
+    def check(self) -> None:
         self.passed += 1
         wall_ms = WALL_MS + self.passed * 1000 + self.wrong_ms
         self.clock.now(wall_ms)  # something is written
-        self.watch.look(monotonic_s=float(self.passed), wall_ms=wall_ms)
+        self.watch.check(monotonic_s=float(self.passed), wall_ms=wall_ms)
 
 
 def said(caplog: pytest.LogCaptureFixture) -> list[tuple[int, str]]:
@@ -38,35 +38,35 @@ def test_a_clock_that_runs_and_is_corrected_by_seconds_is_no_news(caplog: pytest
     host = Host()
     for wrong in (0, 500, -20_000, 30_000, 0):
         host.wrong_ms = wrong
-        host.look()
+        host.check()
     assert said(caplog) == []
 
 
 @pytest.mark.parametrize(("hours", "way"), [(5, "ahead by 5:00:00"), (-5, "back by 5:00:00")])
 def test_a_jump_is_told_when_it_happens(caplog: pytest.LogCaptureFixture, hours: int, way: str) -> None:
     host = Host()
-    host.look()
+    host.check()
     host.wrong_ms = hours * HOUR_MS
-    host.look()
+    host.check()
     [(level, text)] = said(caplog)
     assert level == logging.WARNING and way in text
-    host.look()
+    host.check()
     assert said(caplog) == []
 
 
 def test_stamps_that_others_refuse_are_an_error_until_the_clock_has_caught_up(caplog: pytest.LogCaptureFixture) -> None:
     """The clock was two days ahead and was set right: stamps never go back."""
     host = Host()
-    host.look()
+    host.check()
     host.wrong_ms = 48 * HOUR_MS
-    host.look()
+    host.check()
     host.wrong_ms = 0
     said(caplog)
-    host.look()
+    host.check()
     errors = [text for level, text in said(caplog) if level == logging.ERROR]
     assert len(errors) == 1 and "1 day, 23:59:59" in errors[0] and "maps/" in errors[0]
-    host.look()
+    host.check()
     assert said(caplog) == []
     host.wrong_ms = 25 * HOUR_MS  # a day later
-    host.look()
+    host.check()
     assert not [text for level, text in said(caplog) if level == logging.ERROR]

@@ -54,7 +54,7 @@ class Copies:
         self.sent: list[tuple[Atom, Any]] = []  # with the receiver
 
     def give(self, name: Atom, rows: Any) -> None:
-        self.states[name].believe_past(write_past(rows), NOW)
+        self.states[name].merge_past_rows(write_past(rows), NOW)
 
     def tell(self, name: Atom, event: Event) -> None:
         for action in self.replicas[name].handle(event, now=self.now, wall_ms=self.wall_ms[name]):
@@ -271,10 +271,10 @@ def test_junk_in_the_exchange_changes_nothing(kind: str, junk: Any) -> None:
 def test_a_tidy_and_a_recent_vector_look_at_no_past_row() -> None:
     def calls(past: int) -> int:
         state = MapState(A, NOW)
-        state.believe_past(write_past(past_members(past, NOW)), NOW)
+        state.merge_past_rows(write_past(past_members(past, NOW)), NOW)
         state.write(Remove("key"), NOW)
         state.tidy(NOW)
-        return work_of(lambda: (state.tidy(NOW + 2 * HOUR_MS), state.recent_testimony(NOW + 2 * HOUR_MS))).calls
+        return work_of(lambda: (state.tidy(NOW + 2 * HOUR_MS), state.recent_vector(NOW + 2 * HOUR_MS))).calls
 
     assert calls(YEAR) == calls(5)
 
@@ -297,7 +297,7 @@ def test_the_row_of_a_client_is_shared_while_it_has_values_and_ends_a_day_after_
     assert list(state.seen.past.from_day_of(0)) == [CLIENT]
     state.write(Remove("key"), NOW + 30 * DAY_MS)
     state.tidy(NOW + 30 * DAY_MS)
-    assert state.seen.past.checksum == 0 and CLIENT not in state.recent_testimony(NOW + 30 * DAY_MS)
+    assert state.seen.past.checksum == 0 and CLIENT not in state.recent_vector(NOW + 30 * DAY_MS)
     state.tidy(NOW + 31 * DAY_MS - 1)
     assert CLIENT in state.seen
     state.tidy(NOW + 31 * DAY_MS + 1)

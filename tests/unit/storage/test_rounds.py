@@ -7,11 +7,11 @@ from harness.storage.rosters import roster
 
 ANN = b"\x07ann"
 THREE = roster(1, 2, 3)
-PATIENCE = 15.0
+TIMEOUT = 15.0
 
 
 def connected(step=THREE, reachable=(1, 2, 3), creation=1):
-    rounds = Rounds(PATIENCE, creation)
+    rounds = Rounds(TIMEOUT, creation)
     rounds.set_voters(step, 1, reachable)
     return rounds
 
@@ -68,7 +68,7 @@ def test_a_minority_is_not_asked_and_the_round_ends_in_time():
     rounds = connected(reachable=(1,))
     round = begin(rounds, Promise(ANN, 2, NO_VERSION))
     assert sent(rounds) == {}
-    for now, result in (0.0, None), (PATIENCE - 1, None), (PATIENCE, "no_quorum"):
+    for now, result in (0.0, None), (TIMEOUT - 1, None), (TIMEOUT, "no_quorum"):
         rounds.tick(now, ())
         assert round.result == result
 

@@ -60,7 +60,7 @@ def test_a_node_that_reports_nothing_is_not_called_well():
     before = cluster(snapshot(A, seconds=98.0))
     now = cluster(snapshot(A), unseen={B: "a client"})
     assert health.verdict(now, before, []) == health.Verdict("well", "Nothing is wrong.")
-    assert health.verdict(now, cluster(), []).tone == "unknown", "the first look has no rates"
+    assert health.verdict(now, cluster(), []).tone == "unknown", "the first poll has no rates"
     now.members = 5
     assert "3 nodes are not shown" in health.verdict(now, before, []).text
     now = cluster(snapshot(A), unseen=dict.fromkeys((B, C), "not observable"))
@@ -115,7 +115,7 @@ def test_loads_add_up_over_nodes_but_not_over_a_restart():
 
 
 def test_the_backlogs_of_all_hosts_add_up_and_an_old_one_is_a_problem():
-    def look(seconds, *backlogs):
+    def poll(seconds, *backlogs):
         idle = work(0, 0, 0.0, 0, 0)[0]
         told = [idle | {"reminders": each} for each in backlogs]
         told.append(idle)  # of 0.13.0
@@ -123,9 +123,9 @@ def test_the_backlogs_of_all_hosts_add_up_and_an_old_one_is_a_problem():
             *(snapshot(node, seconds=seconds, work=[one]) for node, one in zip((A, B, C), told, strict=True))
         )
 
-    calm = look(100.0, (0, 0, 0.0), (0, 0, 0.0))
-    young = look(102.0, (2, 300, 20.0), (1, 200, 299.0))
-    old = look(104.0, (2, 700, 22.0), (1, 300, 301.0))
+    calm = poll(100.0, (0, 0, 0.0), (0, 0, 0.0))
+    young = poll(102.0, (2, 300, 20.0), (1, 200, 299.0))
+    old = poll(104.0, (2, 700, 22.0), (1, 300, 301.0))
     assert "REMINDERS" not in View(A).frame(calm, calm, "")
     assert not health.problems(young)
     detail = "its oldest due reminder has waited for 5m 1s; due: 1,000; running: 3"

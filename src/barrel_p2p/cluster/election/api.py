@@ -81,7 +81,7 @@ class Election:
 
         Raises:
             LockLost: The node has lost its quorum or has stopped. A running block is cancelled first.
-            CallTimeout: The block has not run. The text says whether a holder or the quorum was the obstacle.
+            CallTimeout: The block has not run. The text says whether it waited for a holder or for the quorum.
             NameTaken: This task has the lock already, or this node has called ``lead`` for the name.
             NotConnected: This node is a client without contacts or connections.
             TypeError: ``quorum`` is missing.

@@ -225,7 +225,7 @@ class Candidates:
     # --- who leads ----------------------------------------------------------------------------------------------------
 
     def _decided(self, applied: Applied, wall_ms: int) -> Applied:
-        """Look who leads now, wherever a candidate came or went."""
+        """Check who leads now, wherever a candidate came or went."""
         names = {term_key(change.name): change for change in applied.changes}
         applied.changes = [CandidatesChanged(change.name, change.node) for change in names.values()]
         for key in names:

@@ -109,7 +109,7 @@ class Locks(NodeService):
                     await stack.enter_async_context(self._candidacy(name, quorum, turn))
                     fence = await self._elected(name, quorum, turn)
             except TimeoutError:
-                text = f"the lock {Shown(name)} was not acquired within {timeout} s: {self._obstacle(name, quorum)}"
+                text = f"the lock {Shown(name)} was not acquired within {timeout} s: {self._wait_reason(name, quorum)}"
                 raise CallTimeout(TIMEOUT, text) from None
             try:
                 async with self._context.timeout(None) as block:
@@ -178,7 +178,7 @@ class Locks(NodeService):
         text = "the lock %s is lost, but its block still runs, maybe beside the next holder. Let CancelledError pass%s"
         log.error(text, Shown(name), stack)
 
-    def _obstacle(self, name: Any, quorum: int) -> str:
+    def _wait_reason(self, name: Any, quorum: int) -> str:
         if not self._joining.status.is_attached and (reasons := self._joining.unready_reasons()):
             return f"this node is in no cluster yet: {reasons[0]}"
         voters = len(self._members.python_members())
@@ -188,7 +188,7 @@ class Locks(NodeService):
         if holder is not None:
             return f"it was held on {holder}"
         text = f"no holder is known, but no quorum of {quorum} has voted for this node"
-        if (disk := self._election.tokens.obstacle()) is not None:
+        if (disk := self._election.tokens.wait_reason()) is not None:
             return f"{text}, and {disk}"
         return (
             f"{text}. Voters may be out of reach, have started less than lease_ms ago, or have a disk that is full or "

@@ -27,13 +27,13 @@ class QuorumCheck:
     def __init__(self, context: ServiceContext, members: MembershipTable, use: Use) -> None:
         self._members = members
         self._use = use
-        self._patience_s = 2 * context.options.lease_ms / 1000
+        self._grace_s = 2 * context.options.lease_ms / 1000
         self._timers = Timers(context)
         self._once = OnceLog(log)
 
     def check_later(self, name: Any, quorum: int) -> None:
         """Nobody votes during the first lease of a cluster, and its nodes may still be joining."""
-        self._timers.start(term_key(name), self._patience_s, self.check, name, quorum)
+        self._timers.start(term_key(name), self._grace_s, self.check, name, quorum)
 
     def cancel(self, name: Any) -> None:
         self._timers.cancel(term_key(name))

@@ -68,7 +68,7 @@ class TokenFile:
         if self._wanted > self.limit and not self._is_closed:
             self._pending.ask()
 
-    def obstacle(self) -> str | None:
+    def wait_reason(self) -> str | None:
         """Why this node can't vote, for the text of a timeout."""
         if self._pending.error is not None:
             return f"this node can't use {FILE}: {self._pending.error}"

@@ -39,7 +39,7 @@ log = logging.getLogger("barrel_p2p.reminders")
 # Seconds. None of them is measured.
 ALONE_S: Final = 30.0  # the node has tried its contacts several times by then
 SILENT_S: Final = 3600.0  # far longer than a network takes to come up
-LOOK_S: Final = 1.0  # between two looks whether the wait is over
+POLL_INTERVAL_S: Final = 1.0
 ASK_S: Final = 5.0  # before the first dial or comparison; ``Joining`` has usually found the cluster by then
 MAX_ASK_S: Final = 60.0  # between two of them
 REMEMBER_S: Final = 600.0  # a member that has ended; it may restart while this node does
@@ -76,7 +76,7 @@ class Absence:
         self._started = self._kernel.now()
         self._next_ask = self._started + ASK_S
         if self._copy.entries():
-            self._look()
+            self._poll()
         else:
             self._end_wait()
 
@@ -86,7 +86,7 @@ class Absence:
 
     # --- the wait -----------------------------------------------------------------------------------------------------
 
-    def _look(self) -> None:
+    def _poll(self) -> None:
         now = self._kernel.now()
         age = now - self._started
         silent = [node for node in self._former if not self._is_down(node)]
@@ -98,7 +98,7 @@ class Absence:
         if is_over:
             self._end_wait()
             return
-        self._timers.start("look", LOOK_S, self._look)
+        self._timers.start("poll", POLL_INTERVAL_S, self._poll)
         if now >= self._next_ask:
             self._next_ask = now + min(age, MAX_ASK_S)
             if self._alive:

@@ -191,7 +191,7 @@ class Runner(Driver):
             self._timers.start("interrupt", FINISH_S, self._interrupt)
 
     def resume(self) -> None:
-        """The machine looks at its due jobs once a second."""
+        """The machine checks its due jobs once a second."""
         self._is_paused = self.delivery.is_paused = False
         self._timers.cancel("interrupt")
 

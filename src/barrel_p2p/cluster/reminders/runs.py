@@ -27,8 +27,8 @@ from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.support.tables import remove_inner
 
 HANDOVER_S: Final = 5.0  # news of a node travels up to a second per hop
-RETRY_S: Final = 1.0  # between two looks at due reminders that wait for something
-LOOK_MS: Final = 60_000  # at most, between two looks at the wall clock, which may be set
+RETRY_S: Final = 1.0  # The poll interval for due reminders that wait for something.
+CLOCK_CHECK_MS: Final = 60_000  # The longest time between two checks of the wall clock, which may be set.
 PER_TURN: Final = 50  # reminders that run in one turn of the event loop; takes some 3 ms
 TURN_S: Final = 0.002  # until the next ones
 STALE: Final = 1000  # alarms of replaced reminders that are kept beside those of the present ones
@@ -158,7 +158,7 @@ class Runs(TableMachine[Event, Action]):
             heapify(self._alarms)
         self._count += 1
         heappush(self._alarms, (at_ms, self._count, job))
-        self._wake("turn", min(max(at_ms - self._wall_ms, 0), LOOK_MS) / 1000)
+        self._wake("turn", min(max(at_ms - self._wall_ms, 0), CLOCK_CHECK_MS) / 1000)
 
     def _is_present(self, job: Job) -> bool:
         return self._jobs.get(job.index) is job
@@ -199,7 +199,7 @@ class Runs(TableMachine[Event, Action]):
                 if kind.due:
                     self._wake("turn", TURN_S if more else RETRY_S)
         if self._alarms:
-            self._wake("turn", max(min(self._alarms[0][0] - self._wall_ms, LOOK_MS) / 1000, TURN_S))
+            self._wake("turn", max(min(self._alarms[0][0] - self._wall_ms, CLOCK_CHECK_MS) / 1000, TURN_S))
 
     def _start_due(self, kind: _Kind) -> int:
         ours = [due.values() for part, due in kind.due.items() if self._now >= kind.ours.get(part, inf)]

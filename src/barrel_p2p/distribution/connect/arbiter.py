@@ -91,18 +91,18 @@ class Arbiter(TableMachine[events.Event, events.Action]):
 
     Args:
         name: Our node name.
-        patience: Seconds to wait for the connection for which the peer yielded ours.
+        yield_timeout: Seconds to wait for the connection for which the peer yielded ours.
         max_incoming: Peers that told their name and have not proven the cookie yet, or are on hold.
         max_wanted: Names that messages wait for.
         asks: Whether a connected peer that dials again is asked if the channel is dead.
     """
 
     def __init__(
-        self, name: Atom, *, patience: float, max_incoming: int, max_wanted: int = MAX_WANTED, asks: bool = False
+        self, name: Atom, *, yield_timeout: float, max_incoming: int, max_wanted: int = MAX_WANTED, asks: bool = False
     ) -> None:
         super().__init__()
         self._name = name
-        self._patience = patience
+        self._yield_timeout = yield_timeout
         self._max_incoming = max_incoming
         self._max_wanted = max_wanted
         self._asks = asks
@@ -186,7 +186,7 @@ class Arbiter(TableMachine[events.Event, events.Action]):
     def _on_dial_yielded(self, event: events.DialYielded) -> None:
         if _ended(self._outgoing, event) is not None:
             self._timers.add(event.name)
-            self._out.append(StartTimer(event.name, self._now + self._patience))
+            self._out.append(StartTimer(event.name, self._now + self._yield_timeout))
 
     def _on_timer_fired(self, event: TimerFired) -> None:
         if event.timer in self._timers:

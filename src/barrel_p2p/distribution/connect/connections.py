@@ -59,7 +59,7 @@ MAX_WHY: Final = 1000  # characters of the reason that is remembered of each
 MAX_SHOWN: Final = 3  # addresses in an error
 PROBE_SECONDS: Final = 1.0  # many round trips, yet short for a peer that waits to be let in
 FOLLOW_SECONDS: Final = 1.0  # for the same reason
-ARRIVAL_STEP: Final = 0.005  # seconds between two looks at handshakes, which take a few milliseconds
+ARRIVAL_STEP: Final = 0.005  # The poll interval in seconds for handshakes, which take a few milliseconds
 
 
 class _Away(Struct):
@@ -99,7 +99,7 @@ class Connections(Driver):
         self._loop = asyncio.get_running_loop()
         self._arbiter = Arbiter(
             name,
-            patience=options.setup_timeout_ms / 1000,
+            yield_timeout=options.setup_timeout_ms / 1000,
             max_incoming=options.max_unauthenticated,
             asks=options.over_tcp,
         )

@@ -210,8 +210,8 @@ class Migration:
         return channel
 
 
-class _Look(Struct):
-    """What the last look at this host has found for one connection.
+class _Route(Struct):
+    """What the last check of this host has found for one connection.
 
     Attributes:
         source: The address from which the host sent to the peer. None: it had no route.
@@ -231,53 +231,53 @@ class HostFollower(PeerListener):
     """Moves a connection when this host would no longer send to its peer from the connection's address.
 
     A new or lost address concerns every connection. A change of the routes concerns only those whose path the routes
-    have chosen, and only if that move wasn't due at the last look too. So a move that fails isn't repeated for each
+    have chosen, and only if that move wasn't due at the last check too. So a move that fails isn't repeated for each
     route of a busy host.
     """
 
     def __init__(self, migration: Migration) -> None:
         self._migration = migration
         self._connections = migration.connections
-        self._looks: WeakKeyDictionary[Channel, _Look] = WeakKeyDictionary()  # an entry ends with its channel
+        self._routes: WeakKeyDictionary[Channel, _Route] = WeakKeyDictionary()  # an entry ends with its channel
 
     def peer_up(self, channel: Channel) -> None:
         connection = quic(channel)
         local = connection.local_address[0]
         if connection.is_dialer:  # its socket has got the source of that time
-            self._looks[channel] = _Look(local, local, began_at_source=True)
+            self._routes[channel] = _Route(local, local, began_at_source=True)
         else:
             source = _source_of(connection)
-            self._looks[channel] = _Look(source, local, began_at_source=source == local)
+            self._routes[channel] = _Route(source, local, began_at_source=source == local)
 
     def addresses_changed(self) -> None:
         self._tell_watchers()
         for channel in self._connections.channels.values():
-            connection, look = quic(channel), self._looks[channel]
+            connection, route = quic(channel), self._routes[channel]
             source = _source_of(connection)
             local = connection.local_address[0]
             if source is None:
                 continue  # the next change may bring a way to the peer
             if connection.is_dialer:
-                look.source, look.left = source, local
+                route.source, route.left = source, local
                 if source != local:
                     spawn(self._move, channel)
-            elif channel.is_python and not has_address(local) and not (look.shown and has_address(look.shown)):
-                look.source = look.shown = source
-                look.left = local
+            elif channel.is_python and not has_address(local) and not (route.shown and has_address(route.shown)):
+                route.source = route.shown = source
+                route.left = local
                 self._connections.show_address(channel.name)
 
     def routes_changed(self) -> None:
         self._tell_watchers()
         for channel in self._connections.channels.values():
-            connection, look = quic(channel), self._looks[channel]
-            if connection.is_pinned or not look.began_at_source:
+            connection, route = quic(channel), self._routes[channel]
+            if connection.is_pinned or not route.began_at_source:
                 continue
             local = connection.local_address[0]
-            last_move = (look.left, look.source)
-            look.source = _source_of(connection, look.source)
-            if look.source in (None, local) or (local, look.source) == last_move:
+            last_move = (route.left, route.source)
+            route.source = _source_of(connection, route.source)
+            if route.source in (None, local) or (local, route.source) == last_move:
                 continue
-            look.left = local
+            route.left = local
             if connection.is_dialer:
                 spawn(self._move, channel)
             elif channel.is_python:

@@ -109,7 +109,7 @@ class Changes:
         host = self._host
         running = {}
         for row in timed:
-            host.alarms.look_at(row)
+            host.alarms.recheck(row)
         for row in rows:
             key = key_of(row)
             if host.has_process(key):

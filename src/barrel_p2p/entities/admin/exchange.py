@@ -16,9 +16,9 @@ from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.admin import wire
 from barrel_p2p.errors import BarrelError, NodeDown, Refused, StateUnavailable, StoreError
+from barrel_p2p.membership.expired_leases import PING_TIMEOUT_S, is_gone, is_lease_expired
 from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.service import Membership
-from barrel_p2p.membership.unleased import PING_TIMEOUT_S, is_gone, is_unleased
 from barrel_p2p.storage.contract import unavailable
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.futures import set_result
@@ -90,7 +90,7 @@ class Exchange(PeerListener):
             self._context.send(peer, wire.SERVICE, wire.encode(wire.Question(number, str(kind), request)), dial=True)
             if (channel := self._context.channel(peer)) is not None:
                 self.peer_up(channel)
-            if is_unleased(self._members[peer]):
+            if is_lease_expired(self._members[peer]):
                 self._watches.start(self._fail_if_gone(peer, [answer]), Context())
             outcome: wire.Result | BarrelError = await answer
         finally:
@@ -116,14 +116,14 @@ class Exchange(PeerListener):
 
     def _peer_changed(self, change: PeerChanged) -> None:
         answers = self._asked.to(change.node)
-        if answers and is_unleased(change.after) and not is_unleased(change.before):
+        if answers and is_lease_expired(change.after) and not is_lease_expired(change.before):
             self._watches.start(self._fail_if_gone(change.node, list(answers.values())), Context())
 
     async def _fail_if_gone(self, peer: Atom, answers: list[asyncio.Future[wire.Result | BarrelError]]) -> None:
         """A peer without a lease may only be computing. Then its transport answers, and so will its event loop."""
 
         def is_needed() -> bool:
-            return is_unleased(self._members[peer]) and not all(answer.done() for answer in answers)
+            return is_lease_expired(self._members[peer]) and not all(answer.done() for answer in answers)
 
         if await is_gone(self._context, peer, PING_TIMEOUT_S, is_needed):
             for answer in answers:

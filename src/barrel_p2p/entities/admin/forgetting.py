@@ -46,7 +46,7 @@ class RosterAdmin:
         return sorted(hosts, key=lambda host: (host.name, host.status))
 
     def best_host(self) -> str:
-        """The host that should forget the others. Only a voter can do so without founding a new roster."""
+        """The host that should forget the others. Only a voter can do so without bootstrapping a new roster."""
         roster, own = self._machine.record.roster, self._driver.context.name
         voters = frozenset() if roster is None else roster.present.voter_ids()
         statuses = self._peers.statuses.items()
@@ -62,7 +62,7 @@ class RosterAdmin:
             raise Refused(f"{forgetting.text}\nNothing was done, because the loss was not accepted (accept_loss=True).")
         gone = self._dead_voters()
         log.warning("an operator forgets hosts of %r: %s", self._driver.kind, forgetting.text)
-        self._store.founding.give_up()
+        self._store.bootstrap.give_up()
         await self._wait_until_without(gone)
         return forgetting
 
@@ -74,21 +74,23 @@ class RosterAdmin:
 
     def _known_roster(self) -> Roster | None:
         """The roster, unless hosts outside it may have states."""
-        return None if self._store.founding.incomplete_reason() else self._machine.record.roster
+        return None if self._store.bootstrap.incomplete_reason() else self._machine.record.roster
 
     def _missing(self) -> list[str]:
         if self._known_roster() is not None:
             return sorted({voter.name for voter in self._dead_voters()})
-        return sorted(set(self._store.founding.awaited()) - self._peers.statuses.keys() - self._peers.unheard().keys())
+        return sorted(set(self._store.bootstrap.awaited()) - self._peers.statuses.keys() - self._peers.unheard().keys())
 
     def _dry_run(self, named: Collection[str]) -> Forgetting:
         """Raises ``Refused`` unless exactly the missing hosts are named, or none."""
         kind, roster, missing = self._driver.kind, self._known_roster(), self._missing()
         self._check_names(named, missing)
-        founding = self._store.founding
-        if founding.awaits_init:
-            raise Refused(f"there is nothing to forget: {founding.unavailable_reason()}")
-        if not missing and (roster is not None or not (founding.incomplete_reason() or founding.unavailable_reason())):
+        bootstrap = self._store.bootstrap
+        if bootstrap.awaits_init:
+            raise Refused(f"there is nothing to forget: {bootstrap.unavailable_reason()}")
+        if not missing and (
+            roster is not None or not (bootstrap.incomplete_reason() or bootstrap.unavailable_reason())
+        ):
             raise Refused(f"no host of {kind!r} is missing, so there is nothing to forget. {self._lease_hint()}")
         if roster is not None and plan.can_change(roster, self._peers.living(roster)):
             if not self._machine.is_voter():

@@ -32,7 +32,7 @@ def _items(host: HostDriver) -> aclosing[AsyncGenerator[tuple[bytes, bytes | Non
 
 
 async def rows_with_states(host: HostDriver) -> AsyncGenerator[bytes, None]:
-    if await host.states.layout.look():
+    if await host.states.layout.refresh():
         async with _items(host) as items:
             async for row, data in items:
                 if decode(data).state:
@@ -66,7 +66,7 @@ async def reminders(host: HostDriver, *, also_of_records: bool) -> AsyncGenerato
     encode = host.context.codec.encode_stored
     async for key, name, at_ms in host.migration.all():
         yield wire.Reminder(Key(key).row(), encode(key), name, at_ms)
-    if also_of_records and await host.states.layout.look():
+    if also_of_records and await host.states.layout.refresh():
         async with _items(host) as items:
             async for row, data in items:
                 record = decode(data)

@@ -228,9 +228,9 @@ class StateAdmin(NodeService):
     async def _own_losses(self) -> tuple[str, ...]:
         """A host that has just begun may still be about to hear of a roster."""
         stores = [host.states.embedded for host in self._entities.hosts.values()]
-        foundings = [store.founding for store in stores if store is not None]
-        await wait_until(lambda: all(each.knows_roster for each in foundings), POLL_INTERVAL_S, FIND_S)
-        return tuple(loss for each in foundings if (loss := each.loss()) is not None)
+        bootstraps = [store.bootstrap for store in stores if store is not None]
+        await wait_until(lambda: all(each.knows_roster for each in bootstraps), POLL_INTERVAL_S, FIND_S)
+        return tuple(loss for each in bootstraps if (loss := each.loss()) is not None)
 
     async def _locate(self, kind: str, request: wire.Locate) -> str | None:
         async def runs_on(host: Atom) -> bool:

@@ -321,7 +321,7 @@ class HostDriver(Driver):
         return entity.lease.has_claim
 
     async def restart(self, key: Key) -> bool:
-        """End the process of a key as for a move, but with little patience. Return whether it had a process here."""
+        """End the process of a key as for a move, but with a short timeout. Return whether it had a process here."""
         entity = self._entities.get(key.id)
         if entity is None:
             return False
@@ -458,7 +458,7 @@ async def leave(context: ServiceContext, hosts: Mapping[str, HostDriver]) -> Non
         for kind, host in hosts.items():
             host.timers.follow_owners()
             if kind not in late:
-                host.tell(events.Goodbye())
+                host.tell(events.StatesHandedOver())
 
 
 async def _wait_until_left(context: ServiceContext, hosts: list[HostDriver]) -> None:

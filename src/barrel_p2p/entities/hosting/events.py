@@ -127,7 +127,7 @@ class Leave(Struct, frozen=True):
     """This node stops. Its processes and states must go to others."""
 
 
-class Goodbye(Struct, frozen=True):
+class StatesHandedOver(Struct, frozen=True):
     """The states of this node are with others too."""
 
 
@@ -149,7 +149,7 @@ Event = (
     | Stalled
     | StoreFailed
     | Leave
-    | Goodbye
+    | StatesHandedOver
     | PeerLost
     | TimerFired
 )

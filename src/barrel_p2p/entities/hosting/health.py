@@ -441,7 +441,7 @@ class Health:
         return sum(1 for _ in self._watch.stuck())
 
     async def busiest(self, entities: Iterable[tuple[Activity, int]], pace: Pace) -> list[tuple[Key, float]]:
-        """The keys with the most messages a second since the last look. ``entities`` have their numbers of messages."""
+        """The keys with the most messages a second since the last poll. ``entities`` have their numbers of messages."""
         seconds = self._context.now() - self._busiest_at
         if seconds >= RATE_S:
             self._busiest_at = self._context.now()

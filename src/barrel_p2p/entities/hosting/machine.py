@@ -543,7 +543,7 @@ class Host(TableMachine[events.Event, events.Action]):
         self._enter(self.views.leave())
         self._check_left()
 
-    def _on_goodbye(self, event: events.Goodbye) -> None:
+    def _on_states_handed_over(self, event: events.StatesHandedOver) -> None:
         for peer in self.views.peers:
             self._actions.send(peer, BYE)
 

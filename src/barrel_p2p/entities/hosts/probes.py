@@ -85,7 +85,7 @@ class BrokenPathDetector(_Probe):
         membership.watch_heartbeats(self._heartbeats_arrived)
 
     def _heartbeats_arrived(self) -> None:
-        """Probe a path if a heartbeat has taken a detour, unless the path is idle."""
+        """Probe a path if a heartbeat was relayed, unless the path is idle."""
         before = self._seen
         self._seen = {}
         for node, creation in self.hosts.items():

@@ -24,7 +24,7 @@ from barrel_p2p.support.tasks import Tasks, cancel_and_wait
 log = logging.getLogger("barrel_p2p.entities")
 
 SETTLE_S: Final = 5.0  # One check covers all changes of hosts within this time.
-PATIENCE_S: Final = 30.0  # A program registers its kinds sooner, and a single host restarts sooner.
+REPORT_AFTER_S: Final = 30.0  # A program registers its kinds sooner, and a single host restarts sooner.
 KEEP_S: Final = 3600.0  # How long a node without a file of the kind reports it: as long as a lost member.
 FOLDER: Final = "entities"
 
@@ -85,12 +85,12 @@ class UnhostedKinds:
                 absences[kind].file = file
         self._absences = absences
         for absence in absences.values():
-            if not absence.is_reported and now - absence.since >= PATIENCE_S:
+            if not absence.is_reported and now - absence.since >= REPORT_AFTER_S:
                 self._report(absence)
         if self._known.is_loading or not all(each.is_reported for each in absences.values()):
             self.hosts_changed()
         elif any(each.file is not None for each in absences.values()):
-            self._timers.ensure("files", PATIENCE_S, self._look_at_disk)
+            self._timers.ensure("files", REPORT_AFTER_S, self._check_disk)
 
     def _saved_kinds(self) -> dict[str, str | None]:
         """Each kind with its file. Only its mark tells of a kind in a database."""
@@ -107,7 +107,7 @@ class UnhostedKinds:
         text = "the kind %r %s. A renamed class must keep its former `kind`"
         log.warning(text, absence.kind, absence.text(), extra={"kind": absence.kind})
 
-    def _look_at_disk(self) -> None:
+    def _check_disk(self) -> None:
         if not self._tasks:
             self._tasks.start(self._list_and_check())
 

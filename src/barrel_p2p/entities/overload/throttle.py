@@ -112,7 +112,7 @@ class Throttle:
     def is_congested(self, since: float, now: float) -> bool:
         """A throttle that still rejects calls may be empty for a moment. A new one would admit the whole rush again.
 
-        So an empty throttle is congested if it has rejected a call ``since`` the previous look.
+        So an empty throttle is congested if it has rejected a call ``since`` the previous check.
         """
         is_in_use = not self.is_empty() or self._estimator.missed_at >= since
         return bool(self.queue) or (is_in_use and self._estimator.margin_s(now) > 0)

@@ -60,7 +60,7 @@ class Layout:
             for callback in self.on_records:
                 self._context.call_soon(callback)
 
-    async def look(self) -> bool:
+    async def refresh(self) -> bool:
         """Return whether the kind has records. Another host may have begun with them, and died before it told us."""
         if not self.has_records and self._may_have_saved() and await self._store().read(self._kind, LAYOUT_ROW):
             self.note_records()

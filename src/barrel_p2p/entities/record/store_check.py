@@ -1,8 +1,8 @@
 """Makes sure that a named store is the one that has the states of a kind. Any other store would start keys empty.
 
 A host has three kinds of evidence: the identity in its mark, the states on its own disk, and what the other hosts have
-registered. A host that has *settled* on a store only heeds other settled hosts. So a newcomer with a wrong URL doesn't
-stop the cluster.
+registered. A host that has *settled* on a store compares itself only with other settled hosts. So a newcomer with a
+wrong URL doesn't stop the cluster.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from barrel_p2p.term.types import Atom
 log = logging.getLogger("barrel_p2p.entities")
 
 RETRY_S: Final = 1.0  # The pause after the store has given up on a request.
-PATIENCE_S: Final = 15.0  # How long a request waits for the check. PostgreSQL requests have the same timeout.
+CHECK_TIMEOUT_S: Final = 15.0  # How long a request waits for the check. PostgreSQL requests have the same timeout.
 PEERS_S: Final = 3.0  # How long a new host waits for hosts that have not reached their own stores yet.
 LOG_AFTER_S: Final = 2.0  # The delay before an error is logged. Brief mismatches come from stale information.
 AT_ONCE: Final = 32  # The number of states read concurrently, as in a restore.
@@ -262,7 +262,7 @@ class StoreCheck:
         await self._until(lambda: self._is_identified and self._conflict is None)
 
     async def _until(self, is_admitted: Callable[[], bool]) -> None:
-        if not (is_admitted() or await wait_until(is_admitted, self._change, PATIENCE_S)):
+        if not (is_admitted() or await wait_until(is_admitted, self._change, CHECK_TIMEOUT_S)):
             raise unavailable(f"{self.reason() or self._store.obstacle(self._kind, probe_row(0)) + self._origin}.")
 
 

@@ -173,7 +173,7 @@ class Alarms:
         if due_ms is not None:
             self._offer(row, due_ms)
 
-    def look_at(self, row: bytes) -> None:
+    def recheck(self, row: bytes) -> None:
         """Another host may have written a record."""
         self._queue.discard(row)
         self._offer(row, self._context.calendar.wall_ms())
@@ -275,7 +275,7 @@ class Alarms:
     async def _search_once(self) -> tuple[float, float]:
         """Return the bounds of the pause until the next search."""
         states = self._states
-        if not await states.layout.look():
+        if not await states.layout.refresh():
             return 0.0, SCAN_S
         store, index = states.checked_store(), states.index
         if index is not None and await index.is_usable():

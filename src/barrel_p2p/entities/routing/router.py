@@ -34,7 +34,7 @@ from barrel_p2p.errors import (
     Overloaded,
     StateUnavailable,
 )
-from barrel_p2p.membership.unleased import is_gone
+from barrel_p2p.membership.expired_leases import is_gone
 from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.process.call import GEN_CALL, NamedCall, is_cast, isolated, overloaded
 from barrel_p2p.process.isolation import Isolation

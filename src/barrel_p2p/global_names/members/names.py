@@ -135,25 +135,25 @@ class MemberNames(PeerListener):
 
     @asynccontextmanager
     async def deadline(
-        self, what: str, timeout: float | None, own_obstacles: Callable[[], list[str]] = list
+        self, what: str, timeout: float | None, own_reasons: Callable[[], list[str]] = list
     ) -> AsyncIterator[None]:
-        """Raise a ``CallTimeout`` that names the obstacles if the block takes longer than ``timeout`` seconds."""
+        """Raise a ``CallTimeout`` that says what it waited for if the block takes longer than ``timeout`` seconds."""
         try:
             async with self._context.timeout(timeout):
                 yield
         except TimeoutError:
-            text = "; ".join([f"{what} could not be had within {timeout} s", *own_obstacles(), *self.obstacles()])
+            text = "; ".join([f"{what} could not be had within {timeout} s", *own_reasons(), *self.wait_reasons()])
             raise CallTimeout(TIMEOUT, text) from None
 
-    def obstacles(self) -> list[str]:
+    def wait_reasons(self) -> list[str]:
         """What keeps users of this node waiting, for the text of an error."""
         late = [node for node in self._nodes.python_nodes() if self._membership.is_late(node)]
         silent = sorted({*late, *self._waves.missed})[:MAX_NAMED]
         return [
-            *self._driver.machine.obstacles(self._context.now()),
+            *self._driver.machine.wait_reasons(self._context.now()),
             *(f"{node} does not answer, it may be stopped or blocked" for node in silent),
             *self._joining.unready_reasons(),
-            *self._joining.attachment.obstacles(),
+            *self._joining.attachment.wait_reasons(),
         ]
 
     async def find(self, name: Any) -> Pid | None:

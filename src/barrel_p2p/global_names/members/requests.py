@@ -47,7 +47,7 @@ T = TypeVar("T")
 
 class _Request(Struct, frozen=True):
     reply: asyncio.Future[Any]
-    is_patient: bool  # it outlasts a silent path
+    outlasts_silence: bool  # it keeps waiting while the path to a living peer is silent
 
 
 class Requests(PeerListener):
@@ -70,24 +70,24 @@ class Requests(PeerListener):
         context.listen(self)
         membership.watch(self._peer_changed)
 
-    def ask_directly(self, peer: Atom, request: Any, *, is_patient: bool = False) -> asyncio.Future[Any]:
+    def ask_directly(self, peer: Atom, request: Any, *, outlasts_silence: bool = False) -> asyncio.Future[Any]:
         """Return the future of a reply. It is None if the peer is lost or silent. The peer is dialled if necessary."""
         is_usable = self._membership.table[peer].path is PathState.ANSWERS
-        return self._ask(peer, request, is_usable=is_usable, is_patient=is_patient)
+        return self._ask(peer, request, is_usable=is_usable, outlasts_silence=outlasts_silence)
 
     def ask_despite_silence(self, peer: Atom, request: Any) -> asyncio.Future[Any]:
         """Ask a peer that may only be busy. The reply is None once the peer has no lease or no channel."""
         record = self._membership.table[peer]
-        return self._ask(peer, request, is_usable=record.is_alive and record.is_connected, is_patient=True)
+        return self._ask(peer, request, is_usable=record.is_alive and record.is_connected, outlasts_silence=True)
 
-    def _ask(self, peer: Atom, request: Any, *, is_usable: bool, is_patient: bool) -> asyncio.Future[Any]:
+    def _ask(self, peer: Atom, request: Any, *, is_usable: bool, outlasts_silence: bool) -> asyncio.Future[Any]:
         self.check_running()
         reply = self._context.runtime.loop.create_future()
         if not is_usable:
             self._membership.paths.check(peer)
             reply.set_result(None)
             return reply
-        number = self._waiting.add(peer, _Request(reply, is_patient))
+        number = self._waiting.add(peer, _Request(reply, outlasts_silence))
         waiting = ExitStack()
         waiting.callback(remove_inner, self._waiting, peer, number)
         waiting.enter_context(self._membership.paths.waiting_for(peer))
@@ -104,7 +104,7 @@ class Requests(PeerListener):
         So a harmless question tries the way first, and the request itself waits for as long as it could arrive.
         """
         if await self.ask_directly(node, CHECKSUM) is not None:
-            return await self.ask_directly(node, request, is_patient=True)
+            return await self.ask_directly(node, request, outlasts_silence=True)
         late = self.ask_despite_silence(node, CHECKSUM)
         try:
             pause = 0.0
@@ -114,7 +114,7 @@ class Requests(PeerListener):
         finally:
             late.cancel()
         if relay is not None:
-            return await self.ask_directly(relay, (VIA, node, request), is_patient=True)
+            return await self.ask_directly(relay, (VIA, node, request), outlasts_silence=True)
         if late.result() is None:
             return None
         return await self.ask_despite_silence(node, request)
@@ -161,7 +161,7 @@ class Requests(PeerListener):
             self._end(change.node)
         elif change.after.path is not PathState.ANSWERS:
             for request in self._waiting.to(change.node).values():
-                if not (request.is_patient and change.after.is_alive):
+                if not (request.outlasts_silence and change.after.is_alive):
                     set_result(request.reply, None)
 
     def _end(self, peer: Atom) -> None:
@@ -179,7 +179,7 @@ class Requests(PeerListener):
         return self._serve(request)
 
     async def _relay(self, node: Atom, request: Any) -> Any:
-        return await self.ask_directly(node, request, is_patient=request != CHECKSUM)
+        return await self.ask_directly(node, request, outlasts_silence=request != CHECKSUM)
 
     def _received(self, channel: Channel, term: Any) -> None:
         peer = channel.name

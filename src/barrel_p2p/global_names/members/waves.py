@@ -16,7 +16,7 @@ the origin of the earlier one.
 A wave leaves out each path that is silent, and so reaches the node behind it by other ways.
 
 All paths of a busy node are silent, and it may answer no wave in time. So beside its retries, the origin sends one
-*patient* wave at a time, which waits for silent paths too. On the wire, its number is negative.
+*fallback* wave at a time, which waits for silent paths too. On the wire, its number is negative.
 """
 
 from __future__ import annotations
@@ -49,14 +49,14 @@ class Wave(Struct, frozen=True):
     origin: Atom
     creation: int
     number: int
-    is_patient: bool
+    outlasts_silence: bool
 
     @classmethod
     def from_wire(cls, origin: Atom, creation: int, number: int) -> Self:
-        return cls(origin, creation, abs(number), is_patient=number < 0)
+        return cls(origin, creation, abs(number), outlasts_silence=number < 0)
 
     def request(self, question: Any) -> tuple[Any, ...]:
-        number = -self.number if self.is_patient else self.number
+        number = -self.number if self.outlasts_silence else self.number
         return Atom("wave"), self.origin, self.creation, number, question
 
 
@@ -97,20 +97,20 @@ class Waves:
         answers: Answers = {}
         missing: list[Atom] = []
         origins: dict[Atom, int] = {}
-        patient: asyncio.Task[Echo] | None = None
+        fallback: asyncio.Task[Echo] | None = None
         pause = 0.0
         try:
             while True:
                 self._requests.check_running()
                 # Most nodes that one wave has missed were only behind a link that has changed, and need no dial.
                 is_overdue = pause > RETRY.first
-                if patient is not None and patient.done():
-                    heard, earlier_origins = patient.result()
+                if fallback is not None and fallback.done():
+                    heard, earlier_origins = fallback.result()
                     origins = earlier_origins | origins  # The retries that have overtaken it know of later waves.
-                    patient = None
+                    fallback = None
                 else:
-                    if is_overdue and insists and patient is None:
-                        patient = self._requests.start(self._send(question, missing, is_patient=True))
+                    if is_overdue and insists and fallback is None:
+                        fallback = self._requests.start(self._send(question, missing, outlasts_silence=True))
                     heard, later_origins = await self._send(question, missing if is_overdue else [])
                     origins |= later_origins  # A retry may reach none of the nodes that have reported a rival.
                 # The first echo fixes the members to wait for, so that steady joins can't keep this from ending.
@@ -124,13 +124,13 @@ class Waves:
                 pause = RETRY.after(pause)
                 await self._context.sleep(pause)
         finally:
-            if patient is not None:
-                patient.cancel()
+            if fallback is not None:
+                fallback.cancel()
 
-    async def _send(self, question: Any, missing: list[Atom], *, is_patient: bool = False) -> Echo:
+    async def _send(self, question: Any, missing: list[Atom], *, outlasts_silence: bool = False) -> Echo:
         """Begin a wave, which also goes directly to some of the missing nodes."""
         context = self._context
-        wave = Wave(context.name, context.creation, next(self._numbers), is_patient)
+        wave = Wave(context.name, context.creation, next(self._numbers), outlasts_silence)
         self._remember(wave)
         direct = context.rng.sample(missing, min(len(missing), MAX_DIALS))
         return await self._spread(wave, question, direct)
@@ -175,7 +175,7 @@ class Waves:
         origins = {node: creation for node, creation in self._origins.items() if not self.is_gone(node, creation)}
         peers = dict.fromkeys([*(peer for peer in self._neighbours() if not self.is_gone(peer)), *direct])
         request = wave.request(question)
-        ask = self._requests.ask_despite_silence if wave.is_patient else self._requests.ask_directly
+        ask = self._requests.ask_despite_silence if wave.outlasts_silence else self._requests.ask_directly
         replies = [ask(peer, request) for peer in peers if peer != wave.origin]
         try:
             if replies:

@@ -28,7 +28,7 @@ log = logging.getLogger("barrel_p2p.leases")
 
 #: How long the entries of a living node wait for its answer. That covers two dials. By then, the nodes that do reach it
 #: have removed its old entries.
-PATIENCE_S: Final = 15.0
+ANSWER_TIMEOUT_S: Final = 15.0
 RETRY: Final = Backoff(0.25, 30.0)  # A node accepts connections before its library has started.
 
 #: Asks an Erlang node for the name and the pid of each of its entries. None: the answer has an unknown shape.
@@ -60,12 +60,12 @@ class ErlangRuns:
         self._needs_channel = needs_channel
         # An entry stays until the node's entries are shown, or found to be dropped.
         self._unchecked: set[Atom] = set()  # Erlang nodes whose hidden entries may be those of a former run
-        self._patience = Timers(context)  # by node
+        self._timeouts = Timers(context)  # by node
         membership.watch(self._peer_changed)
         self._checks = ErlangTasks(context, membership, self._check)
 
     async def stop(self) -> None:
-        self._patience.close()
+        self._timeouts.close()
         await self._checks.stop()
 
     def _peer_changed(self, change: PeerChanged) -> None:
@@ -77,19 +77,19 @@ class ErlangRuns:
             self._hide(node, runs_erlang=True)
 
         if node in self._unchecked and change.after.runs_erlang:
-            self._patience.ensure(node, PATIENCE_S, self._give_up, node)
+            self._timeouts.ensure(node, ANSWER_TIMEOUT_S, self._give_up, node)
         elif change.has_arrived or (change.after.is_alive and node in self._unchecked):
             self._show(node)
 
     def _hide(self, node: Atom, *, runs_erlang: bool) -> None:
-        self._patience.cancel(node)
+        self._timeouts.cancel(node)
         self._write(NodeDead(node))
         if runs_erlang:
             self._unchecked.add(node)
             self._unchecked = {known for known in self._unchecked if self._entries.is_hidden(known)}
 
     def _show(self, node: Atom) -> None:
-        self._patience.cancel(node)
+        self._timeouts.cancel(node)
         self._unchecked.discard(node)
         self._write(NodeAlive(node))
 

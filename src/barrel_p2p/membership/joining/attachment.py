@@ -59,6 +59,6 @@ class Attachment:
         if not (self._status.is_attached or self._status.is_stopped):
             self._status.require(NO_EXCLUSION)
 
-    def obstacles(self) -> list[str]:
+    def wait_reasons(self) -> list[str]:
         """For the text of a timeout. A member's readiness has its own reasons."""
         return ["this client reaches no member of its cluster"] if self._context.is_client and not self.can_ask else []

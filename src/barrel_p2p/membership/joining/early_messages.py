@@ -196,7 +196,11 @@ class EarlyMessages(NodeService):
         kept = self._take(number)
         if kept.on_end is not None:
             kept.on_end(False)
-        if kept.to is None or (self.status.is_looking and not self.status.has_had_neighbour) or self.status.is_adrift:
+        if (
+            kept.to is None
+            or (self.status.awaits_cluster and not self.status.has_had_neighbour)
+            or self.status.is_adrift
+        ):
             self._lost_before_join += 1
             text = "%s has not joined its cluster, and drops messages for other nodes, because %s. Check contact_nodes"
             self._once.warning(text, self._context.name, why, cause=why)
@@ -216,7 +220,7 @@ class EarlyMessages(NodeService):
     def take_loss(self) -> NotConnected | None:
         """The error for the end of a node that has looked for its cluster in vain, and has dropped kept messages."""
         lost, self._lost_before_join = self._lost_before_join, 0
-        if not lost or self.status.has_had_neighbour or not self.status.is_looking:
+        if not lost or self.status.has_had_neighbour or not self.status.awaits_cluster:
             return None
         text = f"{self._context.name} has never joined its cluster, and has dropped messages for other nodes ({lost})"
         return NotConnected(f"{text}: {self._overlay.failures()}. Check contact_nodes")

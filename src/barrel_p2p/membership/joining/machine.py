@@ -44,10 +44,10 @@ from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 
 # Times are in seconds. None of them is measured.
 GRACE: Final = 5.0  # How long a node waits for contacts that start at the same time.
-FIRST_LOOK: Final = GRACE / 16  # The first retry delay, which then doubles. The overlay has usually joined by then.
+FIRST_ROUND: Final = GRACE / 16  # The first retry delay, which then doubles. The overlay has usually joined by then.
 MAX_PAUSE: Final = 60.0  # The longest retry interval.
 LINK_PAUSE: Final = 0.2  # How long a node waits for a cluster's leases before it asks another contact.
-PATIENCE: Final = 8.0  # The timeout for a peer that answers but doesn't become a member.
+JOIN_TIMEOUT: Final = 8.0  # The timeout for a peer that answers but doesn't become a member.
 REMEMBER: Final = 600.0  # How long a ready node looks for missing contacts, and a seed remembers a dead member.
 SAVE_DELAY: Final = 1.0  # The delay of a write, so that many joins share it.
 MAX_DIALS: Final = 16  # The most concurrent dials.
@@ -56,11 +56,11 @@ MAX_PINNED: Final = 16 * MAX_DIALS  # The most pinned peers that an upgraded see
 
 
 class _Contact(Struct):
-    """A contact or a former member. It is ``outside`` while it answers, and ``not_joining`` after ``PATIENCE``."""
+    """A contact or a former member. It is ``outside`` while it answers, and ``not_joining`` after ``JOIN_TIMEOUT``."""
 
     address: Address | None = None
     state: Literal["unknown", "outside", "not_joining", "member"] | Failure = "unknown"
-    step: Literal["due", "dialling", "to_link", "done"] = "done"  # of the present look
+    step: Literal["due", "dialling", "to_link", "done"] = "done"  # of the present round
     since: float = 0.0  # when it began to answer, or when it failed last
     dialled: bool = False
 
@@ -82,15 +82,15 @@ class Joining(TableMachine[events.Event, events.Action]):
         self._rng = rng
         self._is_seed = is_seed(name, contacts)
         self._from_dns = can_change(contacts)
-        self._contacts = [] if self._is_seed else [contact for contact in contacts if contact != name]
+        self._configured = [] if self._is_seed else [contact for contact in contacts if contact != name]
         self._met: set[str] = set()  # those of the contacts that have been members
         self._is_contact = False
         self._looked_up = False
-        self._looking = False  # the first look has begun
+        self._is_searching = False  # the first round of dials has begun
         self._left = False
         self._alone = True  # it has never met a member
         self._started = 0.0
-        self._sought: dict[str, _Contact] = {}
+        self._contacts: dict[str, _Contact] = {}
         self._remembers = self._is_seed
         self._former: dict[str, FormerMember] = {}  # the latest neighbour last
         self._dead: dict[str, float] = {}  # former members without a lease, and since when; the earliest first
@@ -104,7 +104,7 @@ class Joining(TableMachine[events.Event, events.Action]):
         self._dial_due()
         if not self.ready and self._may_be_ready():
             self.ready = True
-            actions.append(events.Ready(tuple(self._sought) if self._alone and not self._is_seed else ()))
+            actions.append(events.Ready(tuple(self._contacts) if self._alone and not self._is_seed else ()))
         return actions
 
     @property
@@ -120,7 +120,7 @@ class Joining(TableMachine[events.Event, events.Action]):
     @property
     def absent_contacts(self) -> list[str]:
         """The contacts that have never been members: those of the latest lookup, or else those of the option."""
-        contacts = dict.fromkeys([*self._contacts, *self.unanswered])
+        contacts = dict.fromkeys([*self._configured, *self.unanswered])
         return [str(contact) for contact in contacts if contact not in self._met]
 
     @property
@@ -138,27 +138,27 @@ class Joining(TableMachine[events.Event, events.Action]):
         for member in event.former[-MAX_FORMER:]:
             if self._is_seed and member.name != self._name:
                 self._former[member.name] = member
-                self._sought[member.name] = _Contact(member.address)
+                self._contacts[member.name] = _Contact(member.address)
                 self._on_member_down(events.MemberDown(member.name))
         if self._is_seed and event.pinned:
             self._pinned = frozenset(event.pinned)
             for peer in self._rng.sample(event.pinned, min(len(event.pinned), MAX_PINNED)):
-                self._sought[peer] = _Contact()
+                self._contacts[peer] = _Contact()
             self._out.append(StartTimer("pinned", self._now + event.wait))
-        if self._sought or not self._is_seed:
-            self._out.append(StartTimer("look", self._now + FIRST_LOOK))
+        if self._contacts or not self._is_seed:
+            self._out.append(StartTimer("round", self._now + FIRST_ROUND))
 
     def _on_moved(self, event: events.Moved) -> None:
         self._left |= event.left
         self._end_wait()
         if self._is_seed or event.left:
             self._remembers = False
-            for peer in [*self._sought, *self._former]:
+            for peer in [*self._contacts, *self._former]:
                 self._forget(peer)
 
     def _on_timer_fired(self, event: TimerFired) -> None:
-        if event.timer == "look":
-            self._look()
+        if event.timer == "round":
+            self._start_round()
         elif event.timer == "link":
             self._link()
         elif event.timer == "forget":
@@ -172,37 +172,37 @@ class Joining(TableMachine[events.Event, events.Action]):
     # --- readiness ----------------------------------------------------------------------------------------------------
 
     def _may_be_ready(self) -> bool:
-        missing = [sought for sought in self._sought.values() if sought.state != "member"]
-        if any(sought.state in ("unknown", "outside", "busy") for sought in missing):
+        missing = [contact for contact in self._contacts.values() if contact.state != "member"]
+        if any(contact.state in ("unknown", "outside", "busy") for contact in missing):
             return False
         if self._is_seed:
             return not self._pinned
         end = self._started + GRACE
-        if any(sought.since < end for sought in missing):
+        if any(contact.since < end for contact in missing):
             return False
         if not self._alone:
             return self._looked_up
         if self.unanswered:
             return False
         # DNS may not list the others yet, so a node that finds only itself waits as well.
-        founds = self._is_contact and self._now >= end and not self._left
-        return founds and all(sought.state == "closed" for sought in missing)
+        bootstraps = self._is_contact and self._now >= end and not self._left
+        return bootstraps and all(contact.state == "closed" for contact in missing)
 
-    # --- looking ------------------------------------------------------------------------------------------------------
+    # --- searching ----------------------------------------------------------------------------------------------------
 
-    def _look(self) -> None:
+    def _start_round(self) -> None:
         age = self._now - self._started
-        missing = [sought for sought in self._sought.values() if sought.state != "member"]
-        has_looked_enough = age >= REMEMBER or not (missing or self._from_dns)
-        if self._left or (self.ready and has_looked_enough and not self.unanswered):
+        missing = [contact for contact in self._contacts.values() if contact.state != "member"]
+        has_searched_enough = age >= REMEMBER or not (missing or self._from_dns)
+        if self._left or (self.ready and has_searched_enough and not self.unanswered):
             return  # the overlay goes on looking for contacts, at its own pace
-        self._looking = True
-        for sought in missing:
-            if sought.step == "done":
-                sought.step = "due"
+        self._is_searching = True
+        for contact in missing:
+            if contact.step == "done":
+                contact.step = "due"
         if self._from_dns:
             self._out.append(events.LookUp())
-        self._out.append(StartTimer("look", self._now + min(age, MAX_PAUSE)))
+        self._out.append(StartTimer("round", self._now + min(age, MAX_PAUSE)))
 
     def _on_contacts_found(self, event: events.ContactsFound) -> None:
         self._looked_up = True
@@ -213,65 +213,65 @@ class Joining(TableMachine[events.Event, events.Action]):
         if self._is_seed or self._left or not event.peers:  # a lookup that failed says nothing
             return
         self._is_contact = self._name in event.peers
-        self._contacts = [peer for peer in event.peers if peer != self._name]
-        self._met.intersection_update(self._contacts)
-        for peer in [peer for peer in self._sought if peer not in event.peers]:
+        self._configured = [peer for peer in event.peers if peer != self._name]
+        self._met.intersection_update(self._configured)
+        for peer in [peer for peer in self._contacts if peer not in event.peers]:
             self._forget(peer)
         for peer in event.peers:
-            if peer != self._name and peer not in self._sought:
-                self._sought[peer] = _Contact(step="due" if self._looking else "done")
+            if peer != self._name and peer not in self._contacts:
+                self._contacts[peer] = _Contact(step="due" if self._is_searching else "done")
         for peer in event.members:
             self._on_member_up(events.MemberUp(peer))
 
     def _dial_due(self) -> None:
-        free = MAX_DIALS - sum(sought.step == "dialling" for sought in self._sought.values())
-        due = [peer for peer, sought in self._sought.items() if sought.step == "due"]
-        for peer in sorted(due, key=lambda peer: self._sought[peer].since)[:free]:
-            sought = self._sought[peer]
-            sought.step, sought.dialled = "dialling", True
-            self._out.append(events.Dial(peer, sought.address))
+        free = MAX_DIALS - sum(contact.step == "dialling" for contact in self._contacts.values())
+        due = [peer for peer, contact in self._contacts.items() if contact.step == "due"]
+        for peer in sorted(due, key=lambda peer: self._contacts[peer].since)[:free]:
+            contact = self._contacts[peer]
+            contact.step, contact.dialled = "dialling", True
+            self._out.append(events.Dial(peer, contact.address))
 
     def _on_answered(self, event: events.Answered) -> None:
-        sought = self._sought.get(event.peer)
-        if sought is None or sought.state == "member":
+        contact = self._contacts.get(event.peer)
+        if contact is None or contact.state == "member":
             return
-        if sought.state == "outside" and self._now - sought.since >= PATIENCE:
-            sought.state, sought.since = "not_joining", self._now  # it may have called ``leave``
-        elif sought.state not in ("outside", "not_joining"):
-            sought.state, sought.since = "outside", self._now
-        if self._is_seed and sought.state == "not_joining":
+        if contact.state == "outside" and self._now - contact.since >= JOIN_TIMEOUT:
+            contact.state, contact.since = "not_joining", self._now  # it may have called ``leave``
+        elif contact.state not in ("outside", "not_joining"):
+            contact.state, contact.since = "outside", self._now
+        if self._is_seed and contact.state == "not_joining":
             self._forget(event.peer)
-        elif self._looking:
-            sought.step = "to_link"
+        elif self._is_searching:
+            contact.step = "to_link"
             self._wake_at("link", self._now + LINK_PAUSE)
 
     def _on_dial_failed(self, event: events.DialFailed) -> None:
-        sought = self._sought.get(event.peer)
-        if sought is None or sought.state == "member":
+        contact = self._contacts.get(event.peer)
+        if contact is None or contact.state == "member":
             return
-        sought.state, sought.since, sought.step = event.failure, self._now, "done"
+        contact.state, contact.since, contact.step = event.failure, self._now, "done"
         if self._is_seed and not self._pinned and event.failure in ("closed", "refuses"):
             self._forget(event.peer)  # its next run finds the seed by itself
 
     def _link(self) -> None:
         """Ask one peer at a time. A link may cost another node its place, and one link merges two clusters."""
         self._wakes.pop("link", None)
-        peers = [peer for peer, sought in self._sought.items() if sought.step == "to_link"]
+        peers = [peer for peer, contact in self._contacts.items() if contact.step == "to_link"]
         if peers:
             peer = self._rng.choice(peers)
-            self._sought[peer].step = "done"
+            self._contacts[peer].step = "done"
             self._out.append(events.Link(peer))
             self._wake_at("link", self._now + LINK_PAUSE)
 
     def _on_member_up(self, event: events.MemberUp) -> None:
         self._alone = False
-        if event.peer in self._contacts:
+        if event.peer in self._configured:
             self._met.add(event.peer)
         self._dead.pop(event.peer, None)
-        sought = self._sought.get(event.peer)
-        if sought is not None and sought.state != "member":
-            sought.state, sought.step = "member", "done"
-            if sought.dialled:
+        contact = self._contacts.get(event.peer)
+        if contact is not None and contact.state != "member":
+            contact.state, contact.step = "member", "done"
+            if contact.dialled:
                 self._out.append(events.Release(event.peer))
         if event.peer in self._pinned:
             self._end_wait()
@@ -284,11 +284,11 @@ class Joining(TableMachine[events.Event, events.Action]):
             return
         self._pinned = frozenset()
         self._save_soon()
-        hopeful = [peer for peer, each in self._sought.items() if each.state not in ("member", "closed", "refuses")]
-        hopeful.sort(key=lambda peer: self._sought[peer].state not in ("outside", "busy"))
+        hopeful = [peer for peer, each in self._contacts.items() if each.state not in ("member", "closed", "refuses")]
+        hopeful.sort(key=lambda peer: self._contacts[peer].state not in ("outside", "busy"))
         kept = set(hopeful[:MAX_FORMER])
-        for peer, sought in list(self._sought.items()):
-            if sought.state != "member" and peer not in kept and peer not in self._former:
+        for peer, contact in list(self._contacts.items()):
+            if contact.state != "member" and peer not in kept and peer not in self._former:
                 self._forget(peer)
 
     def _on_neighbour_up(self, event: events.NeighbourUp) -> None:
@@ -321,8 +321,8 @@ class Joining(TableMachine[events.Event, events.Action]):
 
     def _forget(self, peer: str) -> None:
         self._dead.pop(peer, None)
-        sought = self._sought.pop(peer, None)
-        if sought is not None and sought.dialled and sought.state != "member":
+        contact = self._contacts.pop(peer, None)
+        if contact is not None and contact.dialled and contact.state != "member":
             self._out.append(events.Release(peer))
         if self._former.pop(peer, None) is not None:
             self._save_soon()

@@ -31,7 +31,7 @@ A feature calls one of these when its program needs the cluster:
 ``require``                     if it doesn't. It raises for a client that has nobody to join through.
 ``use_and_wait`` and            in a coroutine, which then also waits for that join.
 ``require_and_wait``
-``settled``                     before it takes a missing name or lock for absent. It waits while the node looks.
+``settled``                     before it takes a missing name or lock for absent. It waits while the node searches.
 ==============================  ======================================================================================
 """
 
@@ -137,7 +137,7 @@ class JoinStatus(PeerListener):
     # --- asking -------------------------------------------------------------------------------------------------------
 
     @property
-    def is_looking(self) -> bool:
+    def awaits_cluster(self) -> bool:
         """Whether the node has yet to find its cluster, and so can't know what the cluster has."""
         return self.state in (JoinState.JOINING, JoinState.ISOLATED)
 
@@ -156,8 +156,8 @@ class JoinStatus(PeerListener):
         """Whether the node is one of its own contacts, and so may begin its cluster."""
         return self._kernel.name in self._kernel.options.contact_nodes
 
-    def why_looking(self) -> str:
-        """For an error of a node that ``is_looking``."""
+    def wait_reason(self) -> str:
+        """For an error of a node that ``awaits_cluster``."""
         if self.state is JoinState.ISOLATED:
             return "this client has lost its cluster"
         failures = "" if self._overlay.linked else f": {self._overlay.failures()}"
@@ -183,9 +183,11 @@ class JoinStatus(PeerListener):
         Args:
             with_any_member: Wait for no further contact once a member is known.
         """
-        if self.is_looking:
+        if self.awaits_cluster:
             timeout = self._settles_at - self._kernel.now()
-            await self.wait(lambda: not self.is_looking or (with_any_member and self._table.has_other_members), timeout)
+            await self.wait(
+                lambda: not self.awaits_cluster or (with_any_member and self._table.has_other_members), timeout
+            )
 
     # --- the join of a client that has only connected -----------------------------------------------------------------
 
@@ -259,12 +261,12 @@ class JoinStatus(PeerListener):
 
     async def join_late(self) -> bool:
         """A short program may end before its node has a neighbour. Find one now, and return whether there is one."""
-        if not self.is_looking:
+        if not self.awaits_cluster:
             return bool(self._overlay.linked)
         with suppress(TimeoutError, NotConnected):
             async with self._kernel.timeout(self.late_join_time()):
                 await self.use_and_wait()
-                while self.is_looking and not self._overlay.linked:  # Another newcomer may take a neighbour away.
+                while self.awaits_cluster and not self._overlay.linked:  # Another newcomer may take a neighbour away.
                     await self._overlay.join_contacts(LATE_JOIN_S)
         return bool(self._overlay.linked)
 

@@ -78,7 +78,7 @@ class EndpointFiles:
     def publish(self, node: Atom, address: Address) -> None:
         """Write the address of this node into its file, and lock its name.
 
-        The lock ends with ``unpublish`` or with the OS process. Erlang nodes have no locks. A visitor
+        The lock ends with ``unpublish`` or with the OS process. Erlang nodes have no locks. A client
         doesn't create the directory, because a script should leave nothing behind.
 
         Raises:

@@ -166,12 +166,12 @@ class Discovery:
 
     async def _read(self, files: EndpointFiles, path: Path) -> Address | str:
         if not self._errands.hangs and await self._errands.in_time(
-            reading := self._errands.start(self._look, files, path)
+            reading := self._errands.start(self._read_entry, files, path)
         ):
             return reading.result()
         return "can't be read, because its disk hangs"
 
-    def _look(self, files: EndpointFiles, path: Path) -> Address | str:
+    def _read_entry(self, files: EndpointFiles, path: Path) -> Address | str:
         entry = files.read(path)
         if isinstance(entry, str):
             with contextlib.suppress(OSError):

@@ -124,8 +124,8 @@ class Slot:
         with self._directory_lock():
             held = self._held_by_others()
             free = [number for number in self._preferred() if number not in held]
-            patience_s = ADAPTER_WAIT_S if self.is_adapter and free else TAKE_S
-            if waited_s < patience_s and (not free or {STOPPING, HANDING_OVER} & {*held.values()}):
+            timeout_s = ADAPTER_WAIT_S if self.is_adapter and free else TAKE_S
+            if waited_s < timeout_s and (not free or {STOPPING, HANDING_OVER} & {*held.values()}):
                 return False
             if not free:
                 raise ConfigError(f"other workers hold all slots of {self._pattern}: raise the option slots", "slots")
@@ -151,19 +151,19 @@ class Slot:
         return 0
 
     def announce_when_ready(self, is_ready: Callable[[], bool]) -> None:
-        """Tell the other workers when this one is ready. The first look leaves the program time to register kinds."""
+        """Tell the other workers when this one is ready. The first poll leaves the program time to register kinds."""
 
         loop = asyncio.get_running_loop()
 
-        def look() -> None:
+        def poll() -> None:
             if is_ready():
                 self._earlier = []
                 self._write_state(READY)
             else:
-                self._timer = loop.call_later(POLL_INTERVAL_S, look)
+                self._timer = loop.call_later(POLL_INTERVAL_S, poll)
 
         self._write_state(JOINING)
-        self._timer = loop.call_later(POLL_INTERVAL_S, look)
+        self._timer = loop.call_later(POLL_INTERVAL_S, poll)
 
     async def await_successors(self, is_ready: Callable[[], bool]) -> None:
         """Keep this slot for the next worker, and wait until the workers that have started meanwhile are ready.
@@ -250,7 +250,7 @@ class Slot:
 
     @contextlib.contextmanager
     def _directory_lock(self) -> Iterator[None]:
-        """A look at a lock takes it for a moment, so the workers look in turns."""
+        """Testing a lock takes it for a moment, so the workers take turns."""
         try:
             with alone_in(self._locks):
                 yield

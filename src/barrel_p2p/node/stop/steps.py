@@ -44,7 +44,7 @@ SILENT_S: Final = 4.0  # A step that takes longer says what it waits for.
 SHORTEST_S: Final = 1.0  # A step gets this time even after the deadline, which a blocked event loop may have passed.
 PROCESSES_S: Final = 5.0  # The longest wait for processes to end. It applies again after they are killed.
 CLOSING_S: Final = 7.0  # The last messages and the files share this time.
-SERVICES_S: Final = 11.0  # A slow peer leaves this time to the last reminders, broadcasts, goodbyes and files.
+SERVICES_S: Final = 11.0  # A slow peer leaves this time to the last reminders, broadcasts, stop notices and files.
 
 
 class Phase(Enum):

@@ -30,7 +30,7 @@ class Directory(Protocol):
         """Take the processes of this node out. Return whether there were any."""
 
     async def tell_withdrawal(self, peers: Sequence[Atom]) -> None:
-        """Tell connected nodes of that directly. A broadcast may take detours."""
+        """Tell connected nodes of that directly. A broadcast may take several hops."""
 
 
 class Withdrawal(NodeService):
@@ -55,7 +55,7 @@ class Withdrawal(NodeService):
     async def finish_casts(self) -> None:
         """Nobody retries a cast. So only the deadline of the stop limits the servers that make progress."""
         try:
-            if not await self._pools.finish_casts(patience_s=self._kernel.options.drain_timeout_ms / 1000):
+            if not await self._pools.finish_casts(idle_timeout_s=self._kernel.options.drain_timeout_ms / 1000):
                 self._warn_of_casts("none has ended within drain_timeout_ms=%d")
         except asyncio.CancelledError:
             self._warn_of_casts("its time is up with drain_timeout_ms=%d")

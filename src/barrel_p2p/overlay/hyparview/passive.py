@@ -131,7 +131,7 @@ class PassiveView:
         return some_of(pool, count, without, self._rng)
 
     def expire(self, now: float) -> list[str]:
-        """Forget the peers that gave no sign of life for long, and return them. It looks only now and then."""
+        """Forget the peers that gave no sign of life for long, and return them. It checks only now and then."""
         if now - self._cleaned_at < self._age / CLEANUPS:
             return []
         self._cleaned_at = now

@@ -212,7 +212,7 @@ class SendQueue:
         return self.is_congested and not is_tiny(request, self._room // TINY_SHARE)
 
     async def wait(self, sender: Sender, server: Server | None = None, *, is_short: bool = False) -> bool:
-        """Wait for a turn, which must be used without an await. False: the way may have changed, so look again."""
+        """Wait for a turn, which must be used without an await. False: the way may have changed, so check again."""
         if sender not in self._backlogs:
             self._backlogs[sender] = Backlog()
         round_ = self._backlogs[sender].add(server, self._round, is_short=is_short)

@@ -231,11 +231,11 @@ class RosterDriver(Driver):
         part: int | None = None,
         only: int | None = None,
         copies: int = 1,
-        is_patient: bool = False,
+        outlasts_refusals: bool = False,
     ) -> Round:
         """Return the round of a request when it has ended. Raises StateUnavailable after ``stop``."""
         await self._require_running()
-        round = Round(request, self.context.runtime.loop.create_future(), part, only, copies, is_patient)
+        round = Round(request, self.context.runtime.loop.create_future(), part, only, copies, outlasts_refusals)
         self.rounds.begin(round)
         self._flush_soon()
         try:

@@ -34,7 +34,7 @@ class ReplicaIndexes:
     async def find(self, kind: str, parts: bytes, until_ms: int, found: Found) -> None:
         roster = self._driver.machine.roster
         if roster is None or self._driver.awaited_hosts():
-            raise unavailable("the hosts are still founding their roster, or copying states")
+            raise unavailable("the hosts are still bootstrapping their roster, or copying states")
         groups = roster.groups()
         held: dict[int, set[int]] = {}
         for part in parts:

@@ -38,9 +38,9 @@ MAX_BYTES: Final = 64 << 30  # The size limit of a file, so that peers can't fil
 MAX_WAITING: Final = 65_536  # The most queued operations. Each other host keeps a few hundred in flight.
 MAX_WAITING_BYTES: Final = 128 << 20  # The size limit of that queue: the full windows of 32 hosts.
 WATCH_S: Final = 1.0  # At most this much of a pause of the host counts against its disk.
-LATE_S: Final = 0.5  # A transaction is late if a look finds it older. The start of a key then does without it.
+LATE_S: Final = 0.5  # A transaction is late if a check finds it older. The start of a key then does without it.
 HUNG_S: Final = 8.0  # The timeout of a transaction, below the default lease. Others then go on without this disk.
-LOOK_S: Final = 1.0  # The time between two looks for damaged files, while somebody asks for them.
+SCAN_S: Final = 1.0  # The time between two scans for damaged files, while somebody asks for them.
 MAX_DAMAGED: Final = 10_000  # The most damaged keys that are tracked. Further ones are found again later.
 CHECKPOINT_FRAMES: Final = CHECKPOINT_BYTES // 4096
 TOO_SLOW: Final = "its disk is too slow"
@@ -136,7 +136,7 @@ class StateFile:
         self._timers = Timers(context)
         self._now = context.now
         self._is_late = False
-        self._impatient: dict[asyncio.Future[Reply], None] = {}  # of ``read_unless_late``, while it waits
+        self._optional_reads: dict[asyncio.Future[Reply], None] = {}  # of ``read_unless_late``, while it waits
         self._hangs = False
         self._disk = context.disk
         self._loop = context.runtime.loop
@@ -154,7 +154,7 @@ class StateFile:
         self._has_rows = False
         self._log_frames = 0
         self._set_aside: list[str] | str = []  # or the text of an error
-        self._is_look_due = False
+        self._is_scan_due = False
 
     def persist(self, record: events.Persist) -> None:
         if self._record is not None and self._record.drops_rows:
@@ -187,12 +187,12 @@ class StateFile:
         if self._is_late:
             return failed(TOO_SLOW)
         done: asyncio.Future[Reply] = self._loop.create_future()
-        self._impatient[done] = None
+        self._optional_reads[done] = None
         try:
             self.submit([order], lambda replies: set_result(done, replies[0]))
             return await done
         finally:
-            del self._impatient[done]
+            del self._optional_reads[done]
 
     def wake(self) -> None:
         """Open the file if it isn't open, and do what waits."""
@@ -201,10 +201,10 @@ class StateFile:
             self._busy = start_task(self._work(), self._loop)
 
     def files_set_aside(self) -> list[str]:
-        """As of the last look, which each opening makes. Raises StoreError if the directory couldn't be read."""
-        if self._set_aside and not self._is_look_due:  # An operator may have removed the files, or fixed the disk.
-            self._is_look_due = True
-            self._timers.start("look", LOOK_S, self.wake)
+        """As of the last scan, which each opening makes. Raises StoreError if the directory couldn't be read."""
+        if self._set_aside and not self._is_scan_due:  # An operator may have removed the files, or fixed the disk.
+            self._is_scan_due = True
+            self._timers.start("scan", SCAN_S, self.wake)
         if isinstance(self._set_aside, str):
             raise StoreError(self._set_aside)
         return self._set_aside
@@ -223,10 +223,10 @@ class StateFile:
             while self._is_due:
                 self._is_due = False
                 await self._transact(self._record, self._next_queue())
-                if self._is_look_due and "look" not in self._timers:
+                if self._is_scan_due and "scan" not in self._timers:
                     self._running = None
-                    await self._worker.run(self._look_beside)
-                    self._is_look_due = False
+                    await self._worker.run(self._scan_for_damaged_files)
+                    self._is_scan_due = False
         finally:
             self._busy = None
             self._running = None
@@ -266,7 +266,7 @@ class StateFile:
         left = self._running_since + HUNG_S - self._now() if self.has_others else HUNG_S
         if HUNG_S - left > LATE_S:
             self._is_late = True
-            for done in self._impatient:
+            for done in self._optional_reads:
                 set_result(done, failed(TOO_SLOW))
         if left > EARLY:
             self._watch_in(min(left, WATCH_S))
@@ -446,7 +446,7 @@ class StateFile:
 
     # --- in a thread --------------------------------------------------------------------------------------------------
 
-    def _look_beside(self) -> None:
+    def _scan_for_damaged_files(self) -> None:
         try:
             self._set_aside = [str(path) for path in self._disk.files_set_aside(self.name)]
         except OSError as error:
@@ -456,7 +456,7 @@ class StateFile:
         try:
             store = self._disk.open(self.name, FORMAT)
         finally:
-            self._look_beside()
+            self._scan_for_damaged_files()
         try:
             store.flush_each_write()
             store.limit(MAX_BYTES)
@@ -499,7 +499,7 @@ class StateFile:
         assert store is not None
         with contextlib.suppress(StoreError, ConfigError):
             store.begin_anew(error).close()
-        self._look_beside()
+        self._scan_for_damaged_files()
         return _Outcome([failed(str(error))] * count, error)
 
     def _close(self) -> None:

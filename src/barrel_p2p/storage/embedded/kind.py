@@ -1,4 +1,4 @@
-"""The life of one kind's store on one host: founding the roster, catching up, and handing the states over."""
+"""The life of one kind's store on one host: bootstrapping the roster, catching up, and handing the states over."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from typing import Final
 from msgspec import Struct
 
 from barrel_p2p.errors import StoreError
+from barrel_p2p.storage.embedded.bootstrap import Bootstrap, advice
 from barrel_p2p.storage.embedded.catch_up import catch_up
 from barrel_p2p.storage.embedded.driver import TICK_S, RosterDriver
-from barrel_p2p.storage.embedded.founding import Founding, advice
 from barrel_p2p.storage.embedded.orders import DropParts
 from barrel_p2p.storage.embedded.register import Registers
 from barrel_p2p.storage.embedded.repair import Repair
@@ -43,7 +43,7 @@ class KindStore:
         changed: Called when ``is_ready`` or ``holds_saved_states`` may have changed.
     """
 
-    def __init__(self, driver: RosterDriver, founding: Founding, changed: Callable[[], None]) -> None:
+    def __init__(self, driver: RosterDriver, bootstrap: Bootstrap, changed: Callable[[], None]) -> None:
         self._context = driver.context
         self._members = driver.members
         self._changed = changed
@@ -54,8 +54,8 @@ class KindStore:
         self.is_throwaway = False  # The test kit is about to delete the files of all hosts.
         self.driver = driver
         self.machine = driver.machine
-        self.founding = founding
-        self.registers = Registers(driver, self.unavailable_reason, founding.incomplete_reason)
+        self.bootstrap = bootstrap
+        self.registers = Registers(driver, self.unavailable_reason, bootstrap.incomplete_reason)
         self.repair = Repair(driver, changed)
         driver.changed = self._follow
 
@@ -84,7 +84,7 @@ class KindStore:
         return self.repair.count_lagging() > 0 or any(fork.awaited for fork in self.machine.record.forks)
 
     def set_hosts(self, names: Collection[str], *, is_complete: bool) -> None:
-        self.founding.knows_hosts = is_complete
+        self.bootstrap.knows_hosts = is_complete
         self.driver.tell(events.Hosts([str(name) for name in names]))
 
     def _follow(self) -> None:
@@ -95,7 +95,7 @@ class KindStore:
             self._followed_roster = roster
             self._begin_step(roster, voter_id)
         self.repair.follow()
-        self.founding.check()
+        self.bootstrap.check()
         self._changed()
 
     def _begin_step(self, roster: Roster | None, voter_id: int) -> None:
@@ -127,7 +127,7 @@ class KindStore:
         return roster is not None and all(has_ephemeral_name(voter.name) for voter in roster.voters())
 
     async def close(self) -> None:
-        self.founding.stop()
+        self.bootstrap.stop()
         self.driver.tell(events.Stop())
         self.driver.stop()
         if self._catching_up is not None:
@@ -152,7 +152,7 @@ class KindStore:
         while not self._has_left():
             roster = machine.record.roster
             now = context.now()
-            if roster is None:  # this host has a file of 0.1.0, and the others are about to found a roster
+            if roster is None:  # this host has a file of 0.1.0, and the others are about to bootstrap a roster
                 if now - progressed_at >= LEAVE_S:
                     return
                 await self.driver.next_change(TICK_S / 4)
@@ -232,8 +232,8 @@ class KindStore:
         if roster is None:
             return (
                 driver.file.unavailable_reason
-                or self.founding.unavailable_reason()
-                or "the hosts are founding their roster"
+                or self.bootstrap.unavailable_reason()
+                or "the hosts are bootstrapping their roster"
             )
         groups: Collection[Group]
         if part is None:

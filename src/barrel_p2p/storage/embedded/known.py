@@ -1,7 +1,7 @@
 """The kinds that have saved states, as far as this node has ever heard.
 
-Every member keeps this, host or not. A new host asks before it founds a roster. So it doesn't start keys from nothing
-while the hosts that hold their states are away.
+Every member keeps this, host or not. A new host asks before it bootstraps a roster. So it doesn't start keys from
+nothing while the hosts that hold their states are away.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ FORMAT: Final = Format("kinds with saved states", version=1)  # a row is a kind,
 INITIALIZED: Final = "/initialized"
 CLUSTER: Final = "/cluster"  # The row with the id, and the word ``final`` if it is.
 MAX_KINDS: Final = 1000  # The most kinds that are remembered. Programs have only a few.
-MAX_HOSTS: Final = 16  # The most hosts remembered per kind. No new roster is founded while one of them is absent.
+MAX_HOSTS: Final = 16  # The most hosts remembered per kind. No new roster is bootstrapped while one of them is absent.
 
 
 class ClusterId(Struct, frozen=True):

@@ -262,7 +262,7 @@ class Registers(PagedStore):
             epoch = max(epoch, self._machine.record.floor) + 1
             if epoch not in history.asked:
                 history.asked += (epoch,)
-            round = await self._until_answered(Promise(key, epoch, LAST_VERSION), key[0], is_patient=True)
+            round = await self._until_answered(Promise(key, epoch, LAST_VERSION), key[0], outlasts_refusals=True)
             if round.result == "granted":
                 break
             may_be_own = round.is_repeated and epoch not in failed_epochs
@@ -441,9 +441,9 @@ class Registers(PagedStore):
         if self._machine.roster is not None and driver.rounds.groups(key[0]) == (frozenset((own,)),):
             raise unavailable(self._damage(key, [own]))
 
-    async def _ask(self, request: Request, part: int | None, *, is_patient: bool = False) -> Round:
+    async def _ask(self, request: Request, part: int | None, *, outlasts_refusals: bool = False) -> Round:
         copies = self._driver.copies if type(request) is Write else 1
-        round = await self._driver.ask(request, part=part, copies=copies, is_patient=is_patient)
+        round = await self._driver.ask(request, part=part, copies=copies, outlasts_refusals=outlasts_refusals)
         if round.result == "no_quorum":
             damaged = round.damaged_replicas()
             if damaged and isinstance(request, (Get, Promise, Write, Check)):
@@ -451,13 +451,13 @@ class Registers(PagedStore):
             raise unavailable(self._unavailable_reason(part, round.failures))
         return round
 
-    async def _until_answered(self, request: Request, part: int | None, *, is_patient: bool = False) -> Round:
+    async def _until_answered(self, request: Request, part: int | None, *, outlasts_refusals: bool = False) -> Round:
         while True:
             if isinstance(request, Check):
                 await self._roster(part)
             else:
                 await self._roster(part, self._driver.awaited_hosts)
-            round = await self._ask(request, part, is_patient=is_patient)
+            round = await self._ask(request, part, outlasts_refusals=outlasts_refusals)
             if round.result != "replaced":
                 return round
 

@@ -42,7 +42,7 @@ class Round(Struct, eq=False):
         part: The partition whose replicas are asked. None: a majority for every partition has to answer.
         only: Ask this voter alone, and end as soon as it can't answer.
         copies: The number of grants to wait for, while replicas remain that may give one.
-        is_patient: A promise is refused only when no majority can grant it, as any other request is.
+        outlasts_refusals: A promise is refused only when no majority can grant it, as any other request is.
         result: ``failed``: the only replica can't do it. ``no_quorum``: no majority could answer for too long.
             ``replaced``: the roster has another id.
         is_repeated: A replica may have got the request twice.
@@ -53,7 +53,7 @@ class Round(Struct, eq=False):
     part: int | None = None
     only: int | None = None
     copies: int = 1
-    is_patient: bool = False
+    outlasts_refusals: bool = False
     result: Result | None = None
     number: int = 0
     groups: Collection[Group] = ()
@@ -289,7 +289,7 @@ class Rounds:
                 self._end(round, "granted")
         elif round.refusals:
             # One replica may have given its promise to a take that failed. Only a take can simply try a greater epoch.
-            gives_way = isinstance(round.request, Promise) and not round.is_patient
+            gives_way = isinstance(round.request, Promise) and not round.outlasts_refusals
             if gives_way or not self._may_reach_quorum(round):
                 self._end(round, "refused")
         elif round.only is not None:

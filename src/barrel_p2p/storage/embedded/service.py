@@ -21,8 +21,8 @@ from barrel_p2p.membership.peer import OnLease
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.instruments import DAMAGED_ROWS, LAGGING_REPLICAS, VOTERS
 from barrel_p2p.storage.embedded import wire
+from barrel_p2p.storage.embedded.bootstrap import Bootstrap, refused_nodes
 from barrel_p2p.storage.embedded.driver import RosterDriver, file_name
-from barrel_p2p.storage.embedded.founding import Founding, refused_nodes
 from barrel_p2p.storage.embedded.kind import KindStore
 from barrel_p2p.storage.embedded.known import KnownKinds
 from barrel_p2p.storage.embedded.roster import events
@@ -72,8 +72,8 @@ class EmbeddedStore(PeerListener, NodeService):
             self._context, self._membership.table, kind, copies=copies, serves_alone=serves_alone, describe=describe
         )
         driver.cluster_id = lambda: self._id_for_hellos(has_saved=driver.machine.record.has_saved)
-        founding = Founding(driver, self.known, self._membership, self._joining)
-        self.kinds[kind] = KindStore(driver, founding, changed)
+        bootstrap = Bootstrap(driver, self.known, self._membership, self._joining)
+        self.kinds[kind] = KindStore(driver, bootstrap, changed)
         return self.kinds[kind]
 
     def _id_for_hellos(self, *, has_saved: bool) -> str:
@@ -120,7 +120,7 @@ class EmbeddedStore(PeerListener, NodeService):
             if (known := self._answer(name)) is not None:
                 self._context.send(channel.name, wire.SERVICE, (name, wire.encode(known)))
         elif kind is not None and isinstance(message, wire.Known):
-            kind.founding.answered(channel.name, message.hosts)
+            kind.bootstrap.answered(channel.name, message.hosts)
         elif kind is not None:
             kind.driver.heard(str(channel.name), channel.creation, message)
 
@@ -155,7 +155,7 @@ class EmbeddedStore(PeerListener, NodeService):
 
     def peer_unreachable(self, peer: Atom) -> None:
         for kind in self.kinds.values():
-            kind.founding.unreachable(peer)
+            kind.bootstrap.unreachable(peer)
 
 
 def _earlier_files(disk: Disk) -> dict[str, bool | None] | None:

@@ -155,7 +155,7 @@ class Replies(Struct, frozen=True, array_like=True, tag="replies"):
 
 
 class Inquiry(Struct, frozen=True, array_like=True, tag="inquiry"):
-    """To any member, from a host that would found a roster: do you know of one?"""
+    """To any member, from a host that would bootstrap a roster: do you know of one?"""
 
 
 class Known(Struct, frozen=True, array_like=True, tag="known"):

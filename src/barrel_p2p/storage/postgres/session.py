@@ -26,7 +26,7 @@ from barrel_p2p.term.hints import signature_of
 
 log = logging.getLogger("barrel_p2p.storage")
 
-# Seconds for a connection, and for an answer. Both fit into the patience of a request, so a failover can succeed.
+# Seconds for a connection, and for an answer. Both fit into the timeout of a request, so a failover can succeed.
 CONNECT_S: Final = 5.0
 ANSWER_S: Final = 4.0
 SLOWEST_ANSWER_S: Final = 12.0  # for the attempt after a timeout, because the database may only be slow

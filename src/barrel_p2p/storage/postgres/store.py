@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("barrel_p2p.storage")
 
-PATIENCE_S: Final = 15.0  # longer than a restart of the database
+REQUEST_TIMEOUT_S: Final = 15.0  # longer than a restart of the database
 _LARGEST_STATE: Final = 1 << 20
 
 
@@ -207,4 +207,4 @@ def _ours(claim: Claim) -> _Claim:
 
 
 def _deadline() -> float:
-    return asyncio.get_running_loop().time() + PATIENCE_S
+    return asyncio.get_running_loop().time() + REQUEST_TIMEOUT_S

@@ -1,8 +1,8 @@
 """Keeps a forked child from holding, or closing, what belongs to its parent's node.
 
 ``fork`` copies every file descriptor. A worker of a ``ProcessPoolExecutor`` would keep the port, the lock and the
-connections of a node alive after the node's death. If the child ends in order, it would also run finalizers: these say
-goodbye to the peers and delete files that the parent still uses.
+connections of a node alive after the node's death. If the child ends in order, it would also run finalizers: these send
+stop notices to the peers and delete files that the parent still uses.
 
 In the child, each descriptor therefore becomes ``/dev/null``. Its number stays taken, so that a late ``close`` closes
 nothing else. The owner is never freed, so that no finalizer runs.

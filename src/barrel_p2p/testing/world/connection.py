@@ -1,6 +1,6 @@
 """A simulated connection. It behaves like a QUIC connection wherever a service can tell.
 
-Acknowledgements and keep-alives cost no events while all is well. After a fault, both ends look at their situation
+Acknowledgements and keep-alives cost no events while all is well. After a fault, both ends check their situation
 once a second. ``internals/data-plane.md`` ("Alive, slow, dead") has the behaviour that this follows.
 """
 
@@ -367,13 +367,13 @@ class SimulatedConnection(Connection):
         if not self._watching and not self.closed:
             self._watching = True
             self._heard_ms = self._clock.ms
-            self._clock.after(self._round_trip_ms + self._links.rng.random() * self._keep_alive_ms, self._look)
+            self._clock.after(self._round_trip_ms + self._links.rng.random() * self._keep_alive_ms, self._check_path)
 
     @property
     def _keep_alive_ms(self) -> int:
         return min(self._options.net_ticktime_ms // 4, KEEP_ALIVE_MS)
 
-    def _look(self) -> None:
+    def _check_path(self) -> None:
         """Do what QUIC does with a keep-alive and its answer."""
         now, port = self._clock.ms, self._link.source
         if self not in port.watchers:
@@ -397,7 +397,7 @@ class SimulatedConnection(Connection):
         elif now - self._heard_ms >= self._options.net_ticktime_ms:
             self._fail("timeout", "the peer was silent for too long")
         else:
-            self._clock.after(UNREACHABLE_MS if self._suspected_ms == now else self._keep_alive_ms, self._look)
+            self._clock.after(UNREACHABLE_MS if self._suspected_ms == now else self._keep_alive_ms, self._check_path)
 
     def _learns_of_closed_port(self) -> bool:
         """Whether a packet brings a report, or another node of this machine has had one."""

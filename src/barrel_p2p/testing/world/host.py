@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from barrel_p2p.entities.hosts.initialization import Initialization
 from barrel_p2p.errors import BarrelError, ConfigError, FlushError, NotConnected
-from barrel_p2p.node.client import Visitor
+from barrel_p2p.node.client import BaseClient
 from barrel_p2p.node.node import Node
 from barrel_p2p.process.current import runtime_of
 from barrel_p2p.storage.embedded.known import ClusterId
@@ -90,7 +90,7 @@ class Host:
         if self.running:
             raise ConfigError(f"{self.name} runs already")
         self._app, self._options = app or self._app, self._options | options
-        self.node = (Node if fingerprint_in(self.name) is None else Visitor)(self.name, **self._options)
+        self.node = (Node if fingerprint_in(self.name) is None else BaseClient)(self.name, **self._options)
         rng = Random(self._rng.getrandbits(64))
         self.node._environment = self._environment = SimulatedEnvironment(self._links, self.disk, rng, self.wall_ms)
         self.loss = None

@@ -2,8 +2,8 @@
 "use strict";
 
 const PAUSE_MS = 2000;
-const FIRST_PAUSE_MS = 600; // rates need two looks
-const PATIENCE_MS = 6000; // for an answer. With the pause, lost contact shows within ten seconds.
+const FIRST_PAUSE_MS = 600; // rates need two polls
+const TIMEOUT_MS = 6000; // for an answer. With the pause, lost contact shows within ten seconds.
 const STALE_MS = 1000 * document.body.dataset.staleS;
 const NEW_LINK = "The link has changed: open the new one. With --token-file, barrel dashboard keeps its link.";
 const graph = document.getElementById("graph");
@@ -35,7 +35,7 @@ async function refresh() {
 }
 
 async function fetchPage(controller) {
-  const limit = setTimeout(() => controller.abort(), PATIENCE_MS);
+  const limit = setTimeout(() => controller.abort(), TIMEOUT_MS);
   try {
     const answer = await fetch(location.href, { signal: controller.signal, cache: "no-store" });
     if (answer.headers.has("Barrel-Token")) return { failure: NEW_LINK };

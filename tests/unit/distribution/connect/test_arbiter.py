@@ -43,7 +43,7 @@ class Table:
     """The arbiter of node b."""
 
     def __init__(self, *, asks: bool = False, max_wanted: int = 2) -> None:
-        self.machine = Arbiter(B, patience=7.0, max_incoming=2, max_wanted=max_wanted, asks=asks)
+        self.machine = Arbiter(B, yield_timeout=7.0, max_incoming=2, max_wanted=max_wanted, asks=asks)
 
     def __call__(self, event: Event) -> list[Action]:
         return self.machine.handle(event, now=100.0)

@@ -390,7 +390,7 @@ async def test_a_client_that_has_left_is_no_warning(
     caplog: pytest.LogCaptureFixture, error: BarrelError, level: str
 ) -> None:
     """A late reply to a client dialled it, and filled the log of the server with warnings."""
-    visitor = Atom(f"client-{'0a' * 16}@127.0.0.1")
+    client = Atom(f"client-{'0a' * 16}@127.0.0.1")
 
     caplog.set_level(logging.INFO)
     async with new_bench() as bench:
@@ -399,11 +399,11 @@ async def test_a_client_that_has_left_is_no_warning(
             raise error
 
         bench.dial = nobody
-        bench.connections.to(visitor).send(None, (2, 0, 1), "reply")
+        bench.connections.to(client).send(None, (2, 0, 1), "reply")
         for _ in range(5):
             await turn()
 
-    assert [r.levelname for r in caplog.records if visitor in r.getMessage()] == [level]
+    assert [r.levelname for r in caplog.records if client in r.getMessage()] == [level]
 
 
 async def test_who_waits_for_too_many_nodes_is_told_that_one_is_unreachable(bench: Bench) -> None:

@@ -11,7 +11,7 @@ from barrel_p2p.storage.embedded.roster.messages import Hello, Record
 from harness.storage.rosters import name, roster, status, voters
 
 BOTH = roster(1, 2)
-ALONE = replace(roster(2), id=77, generation=1, parent=BOTH.id, number=0)  # what voter 2 founds as the survivor
+ALONE = replace(roster(2), id=77, generation=1, parent=BOTH.id, number=0)  # what voter 2 bootstraps as the survivor
 
 
 class Voter:
@@ -52,7 +52,7 @@ class Voter:
         self.ended.add((name(2), ended))
         self.tell(events.ConnectionChanged(name(2)))
 
-    def founded(self):
+    def bootstrapped(self):
         rosters = [one.record.roster for one in self.actions if isinstance(one, events.Persist)]
         return [one for one in rosters if one is not None and one.present == voters(1)]
 
@@ -65,7 +65,7 @@ def test_it_goes_on_once_the_new_roster_is_on_its_disk():
     voter = Voter()
     voter.hear()
     voter.lose()
-    (new,) = voter.founded()
+    (new,) = voter.bootstrapped()
     assert new.parent == BOTH.id and new.outranks(BOTH)
     assert voter.machine.roster is None
     assert hellos(voter.hear(creation=6)) == []
@@ -87,7 +87,7 @@ def test_it_waits(record, heard, ended):
     voter = Voter(record)
     voter.hear(**heard)
     voter.lose(ended=ended)
-    assert voter.founded() == []
+    assert voter.bootstrapped() == []
 
 
 def test_a_new_connection_ends_the_right_to_go_on():
@@ -96,14 +96,14 @@ def test_a_new_connection_ends_the_right_to_go_on():
     voter.lose(ended=4)
     voter.hear(creation=6, knows_you=False)
     voter.lose(ended=5)
-    assert voter.founded() == []
+    assert voter.bootstrapped() == []
 
 
 def test_it_waits_if_the_other_went_on_alone_and_ended_before_its_lease_was_known():
     voter = Voter(knows_hosts=False)
     voter.hear(ALONE)
     voter.lose()
-    assert voter.founded() == []
+    assert voter.bootstrapped() == []
 
 
 def test_it_waits_if_the_other_went_on_alone_and_ended_while_our_disk_was_unreadable():
@@ -112,7 +112,7 @@ def test_it_waits_if_the_other_went_on_alone_and_ended_while_our_disk_was_unread
     voter.hear(ALONE)
     voter.lose()
     voter.tell(events.Loaded(Record(1, BOTH), True))
-    assert voter.founded() == []
+    assert voter.bootstrapped() == []
 
 
 def test_the_other_may_not_go_on_while_a_failed_write_may_have_put_a_new_roster_on_our_disk():

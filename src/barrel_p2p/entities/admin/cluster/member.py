@@ -87,7 +87,7 @@ class Member:
     async def perform(self, asker: Atom, request: wire.NodeRequest) -> wire.Result:
         match request:
             case wire.Survey():
-                await self._maps.look_at_disk()
+                await self._maps.refresh_file_list()
                 return wire.Result(inventory=self._inventory())
             case wire.Pause():
                 return self._pauses.pause(asker, request)
@@ -115,7 +115,7 @@ class Member:
             ),
             runners=tuple(sorted(self._runners())),
             kinds=tuple(sorted(hosts)),
-            unused_kinds=tuple(kind for kind, store in stores.items() if store and store.founding.awaits_init),
+            unused_kinds=tuple(kind for kind, store in stores.items() if store and store.bootstrap.awaits_init),
             saved_kinds=tuple(self._known.kinds()),
             maps=() if is_client else tuple(self._maps.persistent()),
             closed_maps=() if is_client else tuple(self._maps.only_on_disk()),

@@ -19,7 +19,7 @@ from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.term.types import Atom
 
 RENEW_S: Final = 2.0
-POLL: Final = Backoff(0.02, 1.0)  # between two looks whether reminders still run
+POLL: Final = Backoff(0.02, 1.0)  # The poll interval while reminders still run.
 RESUME_S: Final = 2.0  # The timeout of the last request. A node that misses it goes on when its lease ends.
 
 

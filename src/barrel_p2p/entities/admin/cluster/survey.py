@@ -15,7 +15,7 @@ from barrel_p2p.support.slices import batched
 from barrel_p2p.term.types import Atom
 
 ANSWER_S: Final = 10.0  # The timeout of one node's answer.
-PATIENCE_S: Final = 30.0  # By then a node that has died has lost its lease, and a new one has joined.
+SETTLE_TIMEOUT_S: Final = 30.0  # By then a node that has died has lost its lease, and a new one has joined.
 RETRY_S: Final = 1.0
 
 
@@ -50,9 +50,9 @@ class Cluster(Struct, frozen=True):
 
 
 async def survey(admin: StateAdmin, first: Atom, *, accepts_lone: bool = False) -> Cluster:
-    """``accepts_lone``: after some patience, a node counts as all of its cluster if it has reached no other."""
+    """``accepts_lone``: after a timeout, a node counts as all of its cluster if it has reached no other."""
     context = admin.context
-    deadline = context.now() + PATIENCE_S
+    deadline = context.now() + SETTLE_TIMEOUT_S
     while True:
         is_last = context.now() >= deadline
         try:

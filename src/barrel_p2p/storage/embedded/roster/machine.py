@@ -1,4 +1,4 @@
-"""The roster as one host keeps it: founding, joining, voting and leaving. ``internals/roster.md`` has the reasons.
+"""The roster as one host keeps it: bootstrapping, joining, voting and leaving. ``internals/roster.md`` has the reasons.
 
 A host replaces its roster by a new one, of which it is the only voter, in three cases. An operator gives up on the
 missing voters; the program has asked to serve in a partition; or the only other voter has ended, see ``_is_survivor``.
@@ -100,7 +100,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self.hosts_stop_singly = False
         self.wanted_floor = 0
         self._on_disk: Record | None = None
-        self._founding: Record | None = None  # a new roster on its way to the disk; this host is silent meanwhile
+        self._bootstrapping: Record | None = None  # a new roster on its way to the disk; this host is silent meanwhile
         self._unconfirmed: int | None = None  # the id of our first roster, until a majority of the hosts has it
         self._serial = 0
         self._written: dict[int, Record] = {}  # on their way to the disk, by serial
@@ -121,14 +121,14 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
 
     def handle(self, event: events.Event, *, now: float) -> list[events.Action]:
         actions = super().handle(event, now=now)
-        if self._founding is None and not self._has_stopped and (self.is_loaded or self._failed_at is not None):
+        if self._bootstrapping is None and not self._has_stopped and (self.is_loaded or self._failed_at is not None):
             self._settle()
         return actions
 
     @property
     def roster(self) -> Roster | None:
         """The roster under which requests may be made and answered."""
-        return self.record.roster if self._founding is None and self._unconfirmed is None else None
+        return self.record.roster if self._bootstrapping is None and self._unconfirmed is None else None
 
     def is_voter(self) -> bool:
         roster = self.roster
@@ -201,7 +201,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self.is_loaded = True
         self._has_rows = event.has_rows
         self._on_disk = event.record
-        self._founding = None
+        self._bootstrapping = None
         self._failed_at = None
         self._held = []
         record = event.record or Record(
@@ -218,8 +218,8 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self._on_disk = record
         self._written = {serial: later for serial, later in self._written.items() if serial > event.serial}
         self._failed_at = None
-        if record is self._founding:
-            self._founding = None
+        if record is self._bootstrapping:
+            self._bootstrapping = None
             self.is_sure = True
             self._write(record)
         due = [held for held in self._held if held.serial <= event.serial]
@@ -231,8 +231,8 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self._failed_at = self._now
         self._held.clear()
         self._written = {serial: record for serial, record in self._written.items() if serial == self._serial}
-        if self._founding is not None:
-            self._founding = None
+        if self._bootstrapping is not None:
+            self._bootstrapping = None
             self._on_disk = None  # a write that has failed may be there after a restart
             self._write(self.record)
 
@@ -244,7 +244,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self._note_saves()
 
     def _note_saves(self) -> None:
-        if not self.record.has_saved and self._founding is None:
+        if not self.record.has_saved and self._bootstrapping is None:
             self._write(replace(self.record, has_saved=True))
 
     # --- messages -----------------------------------------------------------------------------------------------------
@@ -256,7 +256,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             self._out.append(events.Send(peer, message))
 
     def _greet(self, peer: str, *, asks: bool) -> None:
-        if self._told is None or self._founding is not None:
+        if self._told is None or self._bootstrapping is not None:
             return
         if asks:
             self.peers.asked(peer, self._now)
@@ -316,7 +316,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
 
     def _on_timer_fired(self, event: TimerFired) -> None:
         self._wakes.pop("tick", None)
-        if self._failed_at is not None and self._now - self._failed_at >= REPEAT_S and self._founding is None:
+        if self._failed_at is not None and self._now - self._failed_at >= REPEAT_S and self._bootstrapping is None:
             self._failed_at = self._now
             self._write(self.record)
             if not self.is_loaded:
@@ -330,7 +330,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self.peers.refresh(self._status())
         self._confirm()
         wait = self._steer()
-        if self._founding is not None:
+        if self._bootstrapping is not None:
             return
         self._announce_status()
         awaited = self._ask_for_statuses()
@@ -443,13 +443,13 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
     # --- new rosters --------------------------------------------------------------------------------------------------
 
     def _on_no_roster_found(self, event: events.NoRosterFound) -> None:
-        if self.may_found():
-            self._found(self.record.generation)
-            if self._founding is not None and self._founding.roster is not None and not self._serves_alone:
-                self._unconfirmed = self._founding.roster.id
+        if self.may_bootstrap():
+            self._bootstrap(self.record.generation)
+            if self._bootstrapping is not None and self._bootstrapping.roster is not None and not self._serves_alone:
+                self._unconfirmed = self._bootstrapping.roster.id
 
     def _confirm(self) -> None:
-        """The founder is the only voter. It uses its roster only when the others can't found another one without it."""
+        """This host is the only voter. It uses the new roster only when the others can't bootstrap one without it."""
         roster = self.record.roster
         if roster is not None and roster.id != self._unconfirmed:
             self._unconfirmed = None
@@ -466,10 +466,10 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         """The hosts that this one has met and lost, if a first roster has no majority without them."""
         return self._first_hosts.missing(self.peers.statuses)
 
-    def may_found(self) -> bool:
-        """Whether no living host has a roster, and it is this host's turn to found one."""
+    def may_bootstrap(self) -> bool:
+        """Whether no living host has a roster, and it is this host's turn to bootstrap one."""
         has_none = all(status.roster is None and status.is_stored for status in self.peers.statuses.values())
-        return has_none and self._founding is None and not self.peers.unheard() and self._is_first()
+        return has_none and self._bootstrapping is None and not self.peers.unheard() and self._is_first()
 
     def _is_first(self) -> bool:
         statuses = self.peers.statuses
@@ -477,15 +477,15 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         staying = [name for name in able if not statuses[name].leaves]
         return self._name == min(staying or able, default=None)
 
-    def _found(self, generation: int, parent: Roster | None = None) -> None:
-        if not self.is_loaded or self._founding is not None:
+    def _bootstrap(self, generation: int, parent: Roster | None = None) -> None:
+        if not self.is_loaded or self._bootstrapping is not None:
             return
         record = self.record
         voters = Voters((Voter(record.voter_id, self._name),), self._replicas)
         roster = Roster(
             id=self._rng.randrange(1, 1 << ID_BITS),
             generation=generation,
-            founded_ms=self._wall_ms(),
+            created_ms=self._wall_ms(),
             parent=parent.id if parent else 0,
             number=0,
             present=voters,
@@ -496,16 +496,16 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             ancestors = (parent.parent, *record.ancestors)[:MAX_ANCESTORS]
         awaits = self._serves_alone and parent is None
         forks = () if record.roster is None else line_of(record.roster, record.forks, awaits=awaits)
-        self._founding = Record(
+        self._bootstrapping = Record(
             record.voter_id, roster, has_saved=record.has_saved, generation=generation, ancestors=ancestors, forks=forks
         )
         self._told = None
-        self._persist(self._founding)
+        self._persist(self._bootstrapping)
 
     def _on_give_up(self, event: events.GiveUp) -> None:
         roster = self.record.roster
         if roster is None or not self.is_voter() or not plan.can_change(roster, self.peers.living(roster)):
-            self._found(self.record.generation + 1)
+            self._bootstrap(self.record.generation + 1)
         else:
             self._dead_since = dict.fromkeys(self._dead_since, -inf)
 
@@ -544,11 +544,11 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         self._dead_since = {voter_id: self._dead_since.get(voter_id, now) for voter_id in dead}
         dead_for = {voter_id: now - since for voter_id, since in self._dead_since.items()}
         if self._failed_at is None and self._is_survivor(roster):
-            self._found(self.record.generation + 1, parent=roster)
+            self._bootstrap(self.record.generation + 1, parent=roster)
         elif self._serves_alone and not plan.can_serve(roster, living):
             if min(dead_for.values()) > SILENT_S / 2 and self._is_first():
                 self._out.append(events.LogWarning('hosts are missing, and on_partition="serve" goes on without them'))
-                self._found(self.record.generation + 1)
+                self._bootstrap(self.record.generation + 1)
         elif self.is_voter():
             wish = self.record.accepted or self._wish(roster, dead_for)
             if wish is not None:

@@ -1,6 +1,6 @@
 """The nodes that a host meets before it has a roster. A first roster needs a majority of them.
 
-So at most one side of a partition can begin, even if the partition comes while the hosts are founding.
+So at most one side of a partition can begin, even if the partition comes while the hosts are bootstrapping.
 """
 
 from __future__ import annotations

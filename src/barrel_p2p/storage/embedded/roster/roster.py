@@ -80,7 +80,7 @@ class Roster(Struct, frozen=True, array_like=True):
     Attributes:
         id: Random. Two rosters of one kind exist only by accident, or because somebody gave up on missing voters.
         generation: One more than that of the roster which this one replaces.
-        founded_ms: The wall time of its first step. It only breaks ties.
+        created_ms: The wall time of its first step. It only breaks ties.
         parent: The roster that this one replaces, if that certainly has no state which this one lacks. Else 0.
         number: Counts the steps.
         donors: All next voters copy from these. A donor brings states from outside this roster, or is a present voter
@@ -91,7 +91,7 @@ class Roster(Struct, frozen=True, array_like=True):
 
     id: Annotated[int, Meta(ge=1, lt=1 << ID_BITS)]
     generation: Number
-    founded_ms: int
+    created_ms: int
     parent: Number
     number: Number
     present: Voters
@@ -106,7 +106,7 @@ class Roster(Struct, frozen=True, array_like=True):
 
     def outranks(self, other: Roster) -> bool:
         """Whether the hosts of ``other`` should join this roster. An accidental roster is usually the younger one."""
-        return (self.generation, -self.founded_ms, self.id) > (other.generation, -other.founded_ms, other.id)
+        return (self.generation, -self.created_ms, self.id) > (other.generation, -other.created_ms, other.id)
 
     def sides(self) -> tuple[Voters, ...]:
         return (self.present,) if self.next is None else (self.present, self.next)

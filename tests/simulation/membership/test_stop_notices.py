@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from barrel_p2p import send
-from barrel_p2p.membership.farewell import FAREWELL_S, ROUND_S
 from barrel_p2p.membership.peer import State
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.membership.stop_notices import ROUND_S, SEARCH_S
 from barrel_p2p.testing.scenario import Network
 from barrel_p2p.testing.world import World
 from harness.internals import service_of
@@ -33,7 +33,7 @@ def states_seen(observer, host):
 
 
 @pytest.mark.parametrize("seed", seeds(1, first=2, for_release=20))
-def test_the_members_that_stay_get_all_goodbyes_of_a_scale_down(seed):
+def test_the_members_that_stay_get_all_stop_notices_of_a_scale_down(seed):
     async def scale_down(world):
         hosts = await world.cluster(16)
         await asyncio.sleep(3)
@@ -70,12 +70,12 @@ async def test_only_messages_of_the_program_count_as_lost_beside_a_busy_neighbou
 
 
 @story
-async def test_a_member_that_reaches_nobody_gives_up_its_goodbye(world):
+async def test_a_member_that_reaches_nobody_gives_up_its_stop_notice(world):
     *_, host = await world.cluster(8)
     host.unplug()
     began = world.now
     await host.stop()
-    assert world.now - began < 2 * FAREWELL_S
+    assert world.now - began < 2 * SEARCH_S
 
 
 @story
@@ -94,7 +94,7 @@ async def test_an_observer_that_was_cut_off_revives_nobody_and_learns_who_has_st
 
 
 @story
-async def test_a_goodbye_counts_at_once_after_a_pause_of_the_observer(world):
+async def test_a_stop_notice_counts_at_once_after_a_pause_of_the_observer(world):
     observer, host = await world.cluster(2)
     seen = states_seen(observer, host)
     observer.block(7)

@@ -1,4 +1,4 @@
-"""Empty is not the same as new: when hosts found a roster, and how members find a contact with an empty disk."""
+"""Empty is not the same as new: when hosts bootstrap a roster, and how members find a contact with an empty disk."""
 
 import asyncio
 from functools import partial
@@ -110,7 +110,7 @@ async def test_nodes_without_contacts_found_a_roster_without_that_wait(world):
     await world.until(lambda: is_settled([joined]), within=1.6)
 
 
-# --- a partition while the hosts are founding -------------------------------------------------------------------------
+# --- a partition while the hosts are bootstrapping --------------------------------------------------------------------
 
 
 async def new_hosts(world, size, **options):
@@ -120,8 +120,8 @@ async def new_hosts(world, size, **options):
     return hosts
 
 
-async def until_one_founds(hosts):
-    while not any(service_of(host.node, EmbeddedStore).kinds[KIND].machine._founding for host in hosts):  # noqa: ASYNC110
+async def until_one_bootstraps(hosts):
+    while not any(service_of(host.node, EmbeddedStore).kinds[KIND].machine._bootstrapping for host in hosts):  # noqa: ASYNC110
         await asyncio.sleep(0.001)
 
 
@@ -144,7 +144,7 @@ async def only_a_majority_saves(world, hosts, split):
 @story
 async def test_a_new_cluster_that_splits_has_one_history(world, size, split, seconds):
     hosts = await new_hosts(world, size)
-    await (until_one_founds(hosts) if seconds is None else asyncio.sleep(seconds))
+    await (until_one_bootstraps(hosts) if seconds is None else asyncio.sleep(seconds))
     await only_a_majority_saves(world, hosts, split)
 
 
@@ -162,7 +162,7 @@ async def test_a_first_host_that_is_known_to_have_ended_holds_nobody_up(world, e
 @story
 async def test_a_first_host_of_two_that_is_lost_is_named_and_can_be_forgotten(world, seconds):
     first, lost = hosts = await new_hosts(world, 2)
-    await (until_one_founds(hosts) if seconds is None else asyncio.sleep(seconds))
+    await (until_one_bootstraps(hosts) if seconds is None else asyncio.sleep(seconds))
     lost.power_off()
     assert all(f"has lost {lost.name}" in str(error) for error in await ask(first, None, timeout=14))
     forgotten = await first.run(first.node.entities.forget_host, KIND, accept_loss=True)
@@ -194,7 +194,7 @@ async def later_kind_works(host):
 
 @pytest.mark.slow
 @story
-async def test_no_roster_is_founded_until_somebody_runs_init(world):
+async def test_no_roster_is_bootstrapped_until_somebody_runs_init(world):
     seed, hosts = await seed_and_hosts(world, auto_init=False)
     await asyncio.sleep(30)
     assert await asks_for_init(hosts[1])
@@ -364,24 +364,24 @@ async def test_a_client_beside_another_host_does_not_warn(world):
 @pytest.mark.slow
 @pytest.mark.parametrize("sign", ["ready", "saved"])
 @pytest.mark.parametrize("seed", range(3))
-def test_three_new_hosts_survive_their_founder_from_the_first_sign_of_life(seed, sign):
-    async def lose_founder(world):
-        founder, *others = hosts = [world.host(f"shop-{number}") for number in range(3)]
+def test_three_new_hosts_survive_their_creator_from_the_first_sign_of_life(seed, sign):
+    async def lose_creator(world):
+        creator, *others = hosts = [world.host(f"shop-{number}") for number in range(3)]
         for host in hosts:
-            host.disk.delay = 0.0 if host is founder else 0.05
+            host.disk.delay = 0.0 if host is creator else 0.05
             await host.start(app, contact_nodes=[other.name for other in hosts])
         if sign == "saved":
-            store = store_of(founder)
-            claim, _ = await founder.run(store.take, KIND, b"key")
-            await founder.run(store.write, claim, b"first")
+            store = store_of(creator)
+            claim, _ = await creator.run(store.take, KIND, b"key")
+            await creator.run(store.write, claim, b"first")
         else:
             while not all(host.node.ready for host in others):  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
-        founder.power_off()
+        creator.power_off()
         assert await ask(others[0], "after", timeout=30) == [["after"]] * len(KEYS)
         assert await others[1].run(store_of(others[1]).read, KIND, b"key") == (b"first" if sign == "saved" else None)
 
-    World(seed).play(lose_founder)
+    World(seed).play(lose_creator)
 
 
 @pytest.mark.slow

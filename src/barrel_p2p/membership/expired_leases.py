@@ -19,7 +19,7 @@ PING_TIMEOUT_S: Final = 3.0  # Time for several retransmissions.
 PING_INTERVAL_S: Final = 1.0
 
 
-def is_unleased(peer: Peer) -> bool:
+def is_lease_expired(peer: Peer) -> bool:
     return peer.state is State.DEAD and peer.is_connected
 
 
@@ -35,7 +35,7 @@ async def is_gone(
     return False
 
 
-class UnleasedNodes:
+class ExpiredLeases:
     """The connected nodes whose leases have ended. ``on_gone`` gets each whose transport has failed to answer."""
 
     def __init__(self, context: ServiceContext, on_gone: Callable[[Atom], None]) -> None:
@@ -51,14 +51,14 @@ class UnleasedNodes:
         self._tasks.cancel()
 
     def update(self, peer: Peer) -> None:
-        if is_unleased(peer):
+        if is_lease_expired(peer):
             self._watches.setdefault(peer.name, None)
         elif (watch := self._watches.pop(peer.name, None)) is not None:
             watch.cancel()
 
     def may_compute(self, peer: Peer) -> bool:
         """Whether a node lacks only its lease. It is pinged from now on, because somebody relies on the answer."""
-        return is_unleased(peer) and not self.watch(peer.name).done()
+        return is_lease_expired(peer) and not self.watch(peer.name).done()
 
     def watch(self, node: Atom) -> asyncio.Task[None]:
         """The task that pings a node until it is gone."""

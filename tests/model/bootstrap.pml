@@ -1,4 +1,4 @@
-/* Founding (storage/embedded/founding.py): once a state is saved, no second roster is founded.
+/* The bootstrap (storage/embedded/bootstrap.py): once a state is saved, no second roster is bootstrapped.
  *
  * Three hosts have node 0 as their contact. Any of them may lose its disk, except the last one with the states. A node
  * may drop out of its cluster at any time, and merges again by dialling the contact. News spreads within a cluster, at
@@ -6,10 +6,10 @@
  *
  * With AUTO_INIT, it is assumed that the wait outlasts the dial of a member with the states; SLOW_DIALS shows that the
  * rule needs that. Without it, nothing is assumed about time, and an operator runs init once. Both assume that the
- * nodes which could found a roster hear of the first save; MISSES_FIRST_SAVE shows that.
+ * nodes which could bootstrap a roster hear of the first save; MISSES_FIRST_SAVE shows that.
  *
  * Left out: several kinds, files of 0.1.0, forget-host, on_partition="serve", liveness, and the majority that keeps
- * two sides of a new cluster from founding before the first save, which is in first_roster.pml.
+ * two sides of a new cluster from bootstrapping before the first save, which is in first_roster.pml.
  *
  * Faults: NO_WAIT, SLOW_DIALS, KEEPS_WAIT, IGNORES_CONTACT, IGNORES_NOTE, NOTE_TRAVELS_ALONE, INIT_AT_EACH_START,
  * MISSES_FIRST_SAVE. NEVER_SAVES asserts that no run gets as far as a save, so the model is not idle.

@@ -1,10 +1,10 @@
-"""A member that stops leaves its goodbye with a member that stays, because all its neighbours may stop too.
+"""A member that stops leaves its stop notice with a member that stays, because all its neighbours may stop too.
 
-It sends its goodbye and then a ping, first to its neighbours and then to other members. A member whose processes
-have ended sends no pong, but its own goodbye. A pong proves that a member has received our goodbye. That member
+It sends its stop notice and then a ping, first to its neighbours and then to other members. A member whose processes
+have ended sends no pong, but its own stop notice. A pong proves that a member has received our stop notice. That member
 passes it on even if it stops.
 
-Stopping members share all goodbyes at once. So if the whole cluster stops, they soon know that nobody stays.
+Stopping members share all stop notices at once. So if the whole cluster stops, they soon know that nobody stays.
 """
 
 from __future__ import annotations
@@ -20,24 +20,24 @@ from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.types import Atom
 
-FAREWELL_S: Final = 1.0  # The longest search. A lost goodbye only costs the others a lease and a warning.
+SEARCH_S: Final = 1.0  # The longest search. A lost notice only costs the others a lease and a warning.
 ROUND_S: Final = 0.3  # Further members are asked after a round trip around the world.
 ROUND_SIZE: Final = 8  # If a quarter of the members stay, nine of ten rounds find one.
 
 
-class Farewell:
+class StopNotices:
     def __init__(self, context: ServiceContext, leases: NodeLeases, table: MembershipTable) -> None:
         self._context = context
         self._leases = leases
         self._table = table
         # An entry stays until this node has stopped.
-        self._told: dict[Atom, set[Atom]] = {}  # whose goodbyes each peer has got from this node
+        self._told: dict[Atom, set[Atom]] = {}  # whose stop notices each peer has got from this node
         self._pings: dict[Atom, asyncio.Task[None]] = {}  # until this node has stopped
         self._is_handed_over = False
         self._news = asyncio.Event()
 
     async def hand_over(self, neighbours: list[Atom]) -> None:
-        """Wait until a member that stays has our goodbye, or all members have been told."""
+        """Wait until a member that stays has our stop notice, or all members have been told."""
         candidates = self._candidates()
         near = [peer for peer in candidates if peer in neighbours]
         if near == candidates:
@@ -46,13 +46,13 @@ class Farewell:
             return
         try:
             with suppress(TimeoutError):
-                async with self._context.timeout(FAREWELL_S):
+                async with self._context.timeout(SEARCH_S):
                     await self._search(near)
         finally:
             await cancel_and_wait(*self._pings.values())
 
     def heard_from(self, peer: Atom) -> None:
-        """The sender of heartbeats may be searching too, and must not wait for a node that has said goodbye."""
+        """The sender of heartbeats may be searching too, and must not wait for a node that has stopped."""
         if peer not in self._told and not self._leases.alive(self._context.name):
             self._tell(peer)
 
@@ -67,7 +67,7 @@ class Farewell:
             await self._ask(self._context.rng.sample(others, min(len(others), ROUND_SIZE)))
 
     async def _ask(self, peers: list[Atom]) -> None:
-        """One round. It goes on even if all these peers stop, because they may bring the goodbyes of all others."""
+        """One round. It goes on even if all these peers stop, because they may bring the notices of all others."""
         for peer in peers:
             self._tell(peer, dial=True)
             self._pings[peer] = start_task(self._ping(peer))
@@ -83,7 +83,7 @@ class Farewell:
             self._tell(peer)
 
     async def _ping(self, peer: Atom) -> None:
-        if await self._context.ping(peer, FAREWELL_S) and self._leases.alive(peer):
+        if await self._context.ping(peer, SEARCH_S) and self._leases.alive(peer):
             self._is_handed_over = True
         self._news.set()
 
@@ -102,7 +102,7 @@ class Farewell:
         if not (dial or self._context.is_connected(peer)):
             return
         told = self._told.setdefault(peer, set())
-        goodbyes = {node: goodbye for node, goodbye in self._leases.goodbyes().items() if node not in told}
-        if goodbyes:
-            told.update(goodbyes)
-            self._context.send(peer, HEARTBEATS, goodbyes, dial=dial)
+        notices = {node: notice for node, notice in self._leases.stop_notices().items() if node not in told}
+        if notices:
+            told.update(notices)
+            self._context.send(peer, HEARTBEATS, notices, dial=dial)

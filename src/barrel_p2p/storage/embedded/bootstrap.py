@@ -1,4 +1,4 @@
-"""A host founds the roster of its kind only if no member knows of saved states.
+"""A host bootstraps the roster of its kind only if no member knows of saved states.
 
 No waiting can tell a new cluster from a partition. So beyond loopback an operator has to say which it is.
 """
@@ -33,10 +33,10 @@ FIRST_DIAL_S: Final = 2.0  # A seed dials its pins within this time, and those t
 MAX_ASKED: Final = 64  # The most members that are asked for saved states. In a larger cluster, a sample is enough.
 
 
-class Founding:
+class Bootstrap:
     """Asks the members, and tells the roster when nobody knows of another roster.
 
-    An upgraded seed looks for its former peers for more than a minute, and may never have had any. So it founds a
+    An upgraded seed looks for its former peers for more than a minute, and may never have had any. So it bootstraps a
     roster early if it has states of its own. It serves only those states until the search has ended.
 
     Attributes:
@@ -62,7 +62,7 @@ class Founding:
         self._began = driver.context.now()
         self._holders: set[str] = set()  # Members have named these hosts.
         self._refused: set[str] = set()  # These nodes were too old, and have not answered since their upgrade.
-        self._is_early = False  # The roster was founded before the search for other holders had ended.
+        self._is_early = False  # The roster was bootstrapped before the search for other holders had ended.
         self._was_searching = False
         self._has_asked_for_init = False
         self.knows_hosts = False
@@ -86,7 +86,7 @@ class Founding:
     def check(self) -> None:
         name = self._context.name
         if self._has_own_states() and self._known.hosts(self._driver.kind) == () and not has_ephemeral_name(name):
-            self._known.note(self._driver.kind, [name])  # for others that would found a roster
+            self._known.note(self._driver.kind, [name])  # for others that would bootstrap a roster
         if self._machine.record.roster is not None and not self._context.begins_clusters:
             self._known.note_initialized()
         if self._machine.record.roster is None:
@@ -109,7 +109,7 @@ class Founding:
         self._met.refresh([self._context.name, *listening])
         if self.knows_hosts:
             self._ask_members(now, interval_s)
-            self._found_if_safe()
+            self._bootstrap_if_safe()
 
     def _ask_members(self, now: float, interval_s: float) -> None:
         """Ask again at each poll. A member doesn't answer while it opens its file, as all do that register together."""
@@ -124,11 +124,11 @@ class Founding:
                 self._asked[peer] = now
                 self._driver.send(peer, Inquiry(), dial=True)
 
-    def _found_if_safe(self) -> None:
-        if self.awaits_init and not self._has_asked_for_init and self._machine.may_found():
+    def _bootstrap_if_safe(self) -> None:
+        if self.awaits_init and not self._has_asked_for_init and self._machine.may_bootstrap():
             self._has_asked_for_init = True
             log.warning("no state of %r can be saved: %s", self._driver.kind, self.unavailable_reason())
-        if self.unavailable_reason() is None and self._machine.may_found():
+        if self.unavailable_reason() is None and self._machine.may_bootstrap():
             self._is_early = self._is_searching() and not self._driver.serves_alone
             self._driver.tell(events.NoRosterFound())
 
@@ -156,7 +156,7 @@ class Founding:
         return self._machine.missing_first_hosts()
 
     def unavailable_reason(self) -> str | None:
-        """Say why this host may not found a roster."""
+        """Say why this host may not bootstrap a roster."""
         if not self.awaits_init:
             return self._reason_for_doubt()
         return (
@@ -167,7 +167,7 @@ class Founding:
 
     @property
     def awaits_init(self) -> bool:
-        """Whether nothing but ``init`` keeps this host from founding a roster."""
+        """Whether nothing but ``init`` keeps this host from bootstrapping a roster."""
         if self._context.begins_clusters or self._known.is_initialized or self._machine.record.roster is not None:
             return False
         return self._reason_for_doubt() is None
