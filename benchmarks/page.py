@@ -18,6 +18,7 @@ from benchmarks.widths import report as widths
 RESULTS: Final = Path(__file__).resolve().parent / "results"
 DURABLE_SYSTEMS: Final = {
     "ours": "barrel_p2p on three hosts",
+    "baseline": "the baseline on three hosts",
     "postgres": "PostgreSQL with two standbys",
     "restate": "Restate on three nodes",
 }
@@ -42,7 +43,12 @@ CARRIERS: Final = {"ours": "QUIC", "cubic": "inet_tcp with CUBIC", "bbr": "inet_
 CALLERS: Final = {"handlers": "barrel_p2p, web handlers", "process": "barrel_p2p, one process", "grpc": "gRPC"}
 STORES: Final = {"embedded": "embedded", "postgres": "PostgreSQL", "pool": "asyncpg without entities"}
 KEYS: Final = {"hot": "one key", "few": "200 keys", "new": "new keys"}
-TABLE_SYSTEMS: Final = {"ours": "barrel_p2p", "baseline": "the baseline", "otp": "Mnesia and pg, unencrypted"}
+TABLE_SYSTEMS: Final = {
+    "ours": "barrel_p2p",
+    "baseline": "the baseline",
+    "otp": "Mnesia and pg, unencrypted",
+    "otp_delay": "Mnesia and pg, unencrypted and batched",
+}
 TABLE_WORKS: Final = {
     "put": "writes to a map",
     "put_on_all": "writes by all three nodes",
@@ -375,7 +381,7 @@ def tables(document: Document) -> str:
 def table_targets(document: Document) -> str:
     rates = _medians(document, "rate")
     verdicts = [
-        [TABLE_WORKS[work], *_verdict(rates[work, "ours"] / rates[work, "otp"], target)]
+        [TABLE_WORKS[work], *_verdict(rates[work, "ours"] / max(rates[work, "otp"], rates[work, "otp_delay"]), target)]
         for work, target in TABLE_TARGETS.items()
         if (work, "otp") in rates
     ]

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks import page
-from benchmarks.durable.systems import SYSTEMS, TIMEOUT_S
+from benchmarks.durable.systems import SYSTEMS, TIMEOUT_S, Ours
 from benchmarks.support import event_loop
 from benchmarks.support.figures import summary
 from benchmarks.support.publishing import Record, file_system, has_defaults
@@ -31,12 +31,15 @@ def measure(names: list[str], given: argparse.Namespace) -> list[dict[str, Any]]
     rows = []
     with tempfile.TemporaryDirectory(prefix="durable-", dir=given.directory) as top, ExitStack() as stack:
         Path(top).chmod(0o755)  # for the user of the database
-        callers = {name: SYSTEMS[name].start(stack, Path(top, name).absolute()) for name in names}
+        systems = {name: SYSTEMS[name] for name in names}
+        if "ours" in systems and given.baseline is not None:
+            systems["baseline"] = Ours(given.baseline.absolute())
+        callers = {name: system.start(stack, Path(top, name).absolute()) for name, system in systems.items()}
         for caller in callers.values():
             caller.wait_ready(TIMEOUT_S)
 
         def sample(command: str, seconds: float) -> dict[str, float]:
-            return {name: callers[name].ask(f"{command} {seconds}", seconds + TIMEOUT_S)[0] for name in names}
+            return {name: callers[name].ask(f"{command} {seconds}", seconds + TIMEOUT_S)[0] for name in callers}
 
         sample("save 50", WARM_UP * given.seconds)
         for title, command in ROWS.items():
@@ -44,7 +47,7 @@ def measure(names: list[str], given: argparse.Namespace) -> list[dict[str, Any]]
             if command.startswith("save_with_id"):
                 sample(command, WARM_UP * given.seconds)  # A key in use has many ids already.
             samples = [sample(command, given.seconds) for _ in range(given.runs)]
-            rows += [{"work": title, "system": name, **summary([each[name] for each in samples])} for name in names]
+            rows += [{"work": title, "system": name, **summary([each[name] for each in samples])} for name in callers]
     return rows
 
 
@@ -54,10 +57,11 @@ def options() -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=2.0, help="of a sample")
     parser.add_argument("--runs", type=int, default=3, help="samples for each figure")
     parser.add_argument("--directory", type=Path, default=Path("/var/tmp"), help="for all data (default: %(default)s)")
+    parser.add_argument("--baseline", type=Path, help="a directory with another build, such as the last release")
     parser.add_argument("--tiny", action="store_true", help="only see that it runs, on any file system")
     parser.add_argument("--json", type=Path, help="default: results/durable.json, or results/local/ for other sizes")
     given = parser.parse_args()
-    given.full_size = has_defaults(parser, given, but=("directory",))
+    given.full_size = has_defaults(parser, given, but=("directory", "baseline"))
     given.systems = given.systems.split(",")
     if not set(given.systems) <= set(SYSTEMS):
         parser.error(f"the systems are {', '.join(SYSTEMS)}")
@@ -65,6 +69,8 @@ def options() -> argparse.Namespace:
         parser.error("--seconds and --runs must be above 0")
     if not given.directory.is_dir():
         parser.error(f"{given.directory} is no directory")
+    if given.baseline is not None and not (given.baseline / "barrel_p2p").is_dir():
+        parser.error(f"{given.baseline} has no barrel_p2p")
     if given.tiny:
         given.seconds, given.runs = 0.1, 1
     elif file_system(given.directory) in ("tmpfs", "ramfs"):

@@ -6,6 +6,7 @@ import json
 import secrets
 import subprocess
 from contextlib import ExitStack
+from dataclasses import dataclass
 from importlib.metadata import version
 from importlib.util import find_spec
 from pathlib import Path
@@ -38,7 +39,12 @@ ingress.bind-address = "127.0.0.1:{ingress}"
 """
 
 
+@dataclass(frozen=True)
 class Ours:
+    """``build`` is the directory of another build of the library."""
+
+    build: Path | None = None
+
     def missing(self) -> str | None:
         return None
 
@@ -48,9 +54,12 @@ class Ours:
     def start(self, stack: ExitStack, directory: Path) -> Child:
         hosts = [f"host{number}@127.0.0.1" for number in range(SERVERS)]
         shared = {"cookie": secrets.token_hex(), "contact_nodes": hosts[:1], "discovery_dir": f"{directory}/discovery"}
+        env = None if self.build is None else {"PYTHONPATH": str(self.build)}
         for name in hosts:
-            _start(stack, "our_host", name=name, data_dir=f"{directory}/{name}", **shared).wait_ready(TIMEOUT_S)
-        return _start(stack, "our_caller", hosts=hosts, name="web@127.0.0.1", data_dir=f"{directory}/web", **shared)
+            _start(stack, "our_host", env, name=name, data_dir=f"{directory}/{name}", **shared).wait_ready(TIMEOUT_S)
+        return _start(
+            stack, "our_caller", env, hosts=hosts, name="web@127.0.0.1", data_dir=f"{directory}/web", **shared
+        )
 
 
 class Postgres:
@@ -101,9 +110,9 @@ class Restate:
 SYSTEMS: Final = {"ours": Ours(), "postgres": Postgres(), "restate": Restate()}
 
 
-def _start(stack: ExitStack, role: str, **options: Any) -> Child:
+def _start(stack: ExitStack, role: str, env: dict[str, str] | None = None, **options: Any) -> Child:
     """The program is killed at the end, because a graceful stop would hand over thousands of entities."""
-    child = Daemon(role, python("durable.programs", role, json.dumps(options)))
+    child = Daemon(role, python("durable.programs", role, json.dumps(options)), env=env)
     stack.callback(child.stop)
     return child
 

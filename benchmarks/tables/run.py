@@ -174,7 +174,7 @@ def one_round(
             trio.put(size // 10)  # a warm-up
         for work in WORKS:
             for system, trio in trios.items():
-                if system != "otp" or work is not Trio.broadcast:
+                if not system.startswith("otp") or work is not Trio.broadcast:
                     yield work.__name__, system, work(trio, size)
     for system, start in starts.items():
         with ExitStack() as stack:
@@ -188,6 +188,7 @@ def main(size: int, names: int, rounds: int, baseline: Path | None) -> dict[str,
         starts["baseline"] = partial(systems.ours, package=baseline)
     if (why := systems.why_no_otp()) is None:
         starts["otp"] = systems.otp
+        starts["otp_delay"] = partial(systems.otp, batches=True)
         versions |= Otp("otp", tls=False).versions()
     else:
         left_out["otp"] = why
@@ -213,7 +214,7 @@ if __name__ == "__main__":
     parser.add_argument("--baseline", type=Path, help="the directory of another build, such as the last release")
     parser.add_argument("--json", type=Path)
     given = parser.parse_args()
-    record = Record("tables", given.json, full_size=has_defaults(parser, given))
+    record = Record("tables", given.json, full_size=has_defaults(parser, given, but=("baseline",)))
     document = main(given.count, given.names, given.rounds, given.baseline)
     print(page.tables(document), page.table_targets(document), sep="\n\n")
     record.write(document)

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.messages.systems import epmd
-from benchmarks.messages.systems.otp import COOKIE, Otp, newest
+from benchmarks.messages.systems.otp import COOKIE, DELAY_SEND, Otp, newest
 from benchmarks.support.child import Child, python
 from benchmarks.support.hosts import Host, free_tcp_ports
 
@@ -31,7 +31,7 @@ def ours(stack: ExitStack, hosts: Sequence[Host], directory: Path, *, package: P
     return nodes
 
 
-def otp(stack: ExitStack, hosts: Sequence[Host], directory: Path) -> list[Child]:
+def otp(stack: ExitStack, hosts: Sequence[Host], directory: Path, *, batches: bool = False) -> list[Child]:
     subprocess.run([newest("erlc"), "-o", str(directory), str(SOURCE)], check=True)
     epmds = epmd.on_each(hosts, newest("epmd"))
     for daemon in epmds:
@@ -44,7 +44,7 @@ def otp(stack: ExitStack, hosts: Sequence[Host], directory: Path) -> list[Child]
             *host.inside, newest("erl"), "-noshell", "-name", name, "-setcookie", COOKIE, "-start_epmd", "false",
             "+sbwt", "none", "-kernel", "inet_dist_use_interface", "{" + host.address.replace(".", ",") + "}",
             "-mnesia", "dir", f'"{directory / name}"', "-pa", str(directory), "-s", "tables_peer", "main",
-            "-extra", names[0],
+            *(DELAY_SEND if batches else ()), "-extra", names[0],
         ]  # fmt: skip
         nodes.append(_start(stack, name, command, {"ERL_EPMD_PORT": str(epmds[0].port)}))
     return nodes
