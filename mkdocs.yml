@@ -90,6 +90,7 @@ nav:
           - Send your own data: how-to/own-data.md
           - Call a cluster from a web server: how-to/web.md
           - Serve a model: how-to/serve-a-model.md
+          - From Consul, Redis and Celery: how-to/from-redis.md
           - Send files and forward ports: how-to/streams.md
           - Make it fast: how-to/performance.md
           - Replicate a data type of your own: how-to/own-crdt.md

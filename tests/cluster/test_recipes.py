@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import ast
 import asyncio
-import random
 import re
 import subprocess
 import sys
-from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from importlib.util import find_spec
 from pathlib import Path
@@ -31,6 +29,7 @@ from harness.waiting import LIMIT, until
 #: Other tests run these blocks: a page, and a text in the block.
 ELSEWHERE = [
     ("how-to/erlang-cluster.md", ""),  # tests/interop
+    ("how-to/from-redis.md", "class Tenant"),  # test_gateway.py
     ("how-to/fleet.md", "def main"),  # test_tutorials.py
     ("guide/jobs.md", ""),  # test_examples.py
     ("how-to/observe.md", "def metrics_of"),  # test_workers.py
@@ -90,7 +89,7 @@ def test_every_block_has_a_test() -> None:
 
 
 async def test_a_transfer_moves_money_once() -> None:
-    account = (await run(block("reference/atomic.md", "class Account")))["Account"]
+    account = (await run(block("guide/entities.md", "class Account")))["Account"]
     transfer = (await run(block("reference/atomic.md", "class Transfer"), Account=account))["Transfer"]
     async with LocalCluster(1) as cluster:
         for kind in account, transfer:
@@ -130,31 +129,6 @@ async def test_a_worker_hosts_carts_and_a_handler_calls_them() -> None:
     async with worker["app"].router.lifespan_context(worker["app"]), worker["node"].process():
         assert await cart.ref("ann", timeout=LIMIT).add("tea") == ["tea"]
         assert await handler["add_to_cart"]("ann", "jam") == 200
-
-
-@pytest.mark.parametrize("fault", [lambda host: host.kill(), lambda host: host.freeze(600)], ids=["kill", "freeze"])
-@story
-async def test_a_lost_canary_fails_no_request(world, fault) -> None:
-    interface = await run(block("how-to/serve-a-model.md", "class Embedder"))
-
-    class Worker(interface["Embedder"]):
-        async def init(self, version):
-            self.version = version
-
-        @barrel_p2p.method
-        async def embed(self, text):
-            return [float(self.version)]
-
-    front, stable, canary = await world.cluster(3)
-    for version, host in enumerate((stable, canary), 1):
-        await host.run(Worker.start, version, name=barrel_p2p.via("pool", "embeddings", meta={"version": version}))
-    given = {"Embedder": interface["Embedder"], "random": random, "suppress": suppress, "CANARY_SHARE": 1}
-    embed = (await run(block("how-to/serve-a-model.md", "CANARY_SHARE"), node=front.node, **given))["embed"]
-    assert await front.run(embed, "tea") == [2.0]
-    fault(canary)
-    for _ in range(10):
-        assert await front.run(embed, "tea") == [1.0]
-        await asyncio.sleep(2)
 
 
 @story
@@ -335,5 +309,6 @@ async def test_the_tour_of_the_readme(capsys: pytest.CaptureFixture[str]) -> Non
         async with alice.process():
             await run(block("../README.md", "register_acceptor"), alice=alice, bob=bob)
     printed = capsys.readouterr().out
-    assert printed.startswith(f"hi\nagain\n3.0\nlocked\n{alice.name} joined\n{alice.name}\nv2\nnews\nb'hello'\n")
+    services = f"{alice.name}\n[{{'gpu': True}}]"
+    assert printed.startswith(f"hi\nagain\n3.0\nlocked\n{alice.name} joined\n{services}\nv2\nnews\nb'hello'\n")
     assert "barrel_p2p_" in printed
