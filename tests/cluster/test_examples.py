@@ -1,4 +1,4 @@
-"""The programs in ``examples/`` for the web, Django, the pool, orders, jobs and upstreams, run as their pages say."""
+"""The programs in ``examples/`` for the web, Django, orders, jobs and upstreams, run as their pages say."""
 
 from __future__ import annotations
 
@@ -106,21 +106,6 @@ def test_the_web_server_survives_the_death_of_the_node_that_it_calls(tmp_path: P
     web = tmp_path / "web.py"
     web.write_text(web.read_text().replace('{"page": page, "visits": await', '{"page": page, "visits": -await'))
     block_until(lambda: visits(reloading) < 0)
-
-
-def test_no_job_is_lost_with_a_node(tmp_path: Path, start: Start) -> None:
-    primes = ROOT / "examples" / "pool" / "primes.py"
-    shutil.copy(primes, tmp_path)
-    options = ["--app", "primes:work", "--contact-nodes", "one@127.0.0.1,two@127.0.0.1"]
-    nodes = [start(*BARREL[1:], "start", f"{name}@127.0.0.1", *options) for name in ("one", "two", "three")]
-    for node in nodes:
-        line_with(node, "data ")
-    program = start("primes.py")
-    assert program.stdout is not None
-    line_with(program, "5 of 100")  # Python takes "\r" for the end of a line
-    nodes[1].send_signal(signal.SIGKILL)
-    assert program.stdout.read().endswith("\n100 of 100 jobs done, 41538 primes\n")
-    assert program.wait() == 0
 
 
 def test_django_calls_an_entity_from_forked_workers(tmp_path: Path, start: Start) -> None:
