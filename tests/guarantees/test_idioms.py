@@ -76,7 +76,7 @@ def nothing_keeps_or_collects(monkeypatch, caplog):
     """The handlers of pytest would keep each traceback."""
     caplog.set_level(logging.INFO, "barrel_p2p")
     monkeypatch.setattr(logging.getLogger("barrel_p2p"), "handlers", [Log()])
-    monkeypatch.setattr(drain, "HAND_OVER_S", 2)
+    monkeypatch.setattr(drain, "HANDOFF_TIMEOUT_S", 2)
     gc.disable()
     yield
     gc.enable()

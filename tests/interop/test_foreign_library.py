@@ -195,7 +195,7 @@ async def test_an_erlang_node_and_ours_take_over_the_work_of_a_killed_node(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The Erlang node follows the next leader. Each reminder fires once, on one of the two."""
-    monkeypatch.setattr("barrel_p2p.cluster.reminders.runs.HANDOVER_S", 0.5)
+    monkeypatch.setattr("barrel_p2p.cluster.reminders.runs.NEW_OWNER_DELAY_S", 0.5)
     monkeypatch.setattr(REAP_AFTER, (0.1, 0.2))
 
     alice = await cluster.node("alice", lease_ms=1000)

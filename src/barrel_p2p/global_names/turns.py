@@ -28,7 +28,7 @@ from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.types import Atom, Pid
 
 
-class _Claim(Struct):
+class _Holder(Struct):
     """The blocks of one process that have or want one lock."""
 
     pid: Pid
@@ -55,8 +55,8 @@ class _Claim(Struct):
 
 
 class _Block(Struct, eq=False):
-    claim: _Claim
-    lock: LockId  # A nested block may name another requester than its claim.
+    holder: _Holder
+    lock: LockId  # A nested block may name another requester than its holder.
     task: asyncio.Task[object] | None
     awaits_turn: bool
     is_open: bool = True
@@ -64,7 +64,7 @@ class _Block(Struct, eq=False):
 
     def encloses(self, pid: Pid, lock: LockId) -> bool:
         """Another requester waits, as in OTP. But the block's own task would wait for itself."""
-        if not self.is_open or pid != self.claim.pid or term_key(lock[0]) != term_key(self.lock[0]):
+        if not self.is_open or pid != self.holder.pid or term_key(lock[0]) != term_key(self.lock[0]):
             return False
         return self.task is asyncio.current_task() or term_key(lock[1]) == term_key(self.lock[1])
 
@@ -73,7 +73,7 @@ class _Block(Struct, eq=False):
         if not self.awaits_turn:
             return []
         return [
-            f"another task of this process, {self.claim.pid}, has the turn, because both name that pid as the "
+            f"another task of this process, {self.holder.pid}, has the turn, because both name that pid as the "
             "requester. If its block waits for this task, start this task inside that block"
         ]
 
@@ -84,59 +84,59 @@ _AROUND: Final[ContextVar[tuple[_Block, ...]]] = ContextVar("barrel_p2p.trans", 
 class Turns:
     def __init__(self, locks: UserLocks) -> None:
         self.locks = locks
-        self._claims: dict[tuple[Pid, Hashable], _Claim] = {}  # until the last block has ended
+        self._holders: dict[tuple[Pid, Hashable], _Holder] = {}  # until the last block has ended
 
     def line_up(self, lock: LockId) -> _Block:
         """Make a block, which must ``leave`` even if it fails to ``enter``."""
         pid = self.locks.caller()
         outer = next((block for block in reversed(_AROUND.get()) if block.encloses(pid, lock)), None)
-        claim = self._claims.setdefault((pid, term_key(lock)), _Claim(pid, lock)) if outer is None else outer.claim
-        block = _Block(claim, lock, asyncio.current_task(), awaits_turn=outer is None and lock[1] == pid)
-        claim.blocks += 1
+        holder = self._holders.setdefault((pid, term_key(lock)), _Holder(pid, lock)) if outer is None else outer.holder
+        block = _Block(holder, lock, asyncio.current_task(), awaits_turn=outer is None and lock[1] == pid)
+        holder.blocks += 1
         if not block.awaits_turn:
-            claim.sharers += 1
+            holder.sharers += 1
         return block
 
     async def enter(self, block: _Block, nodes: list[Atom] | None) -> None:
         """Wait for the turn, and set the lock."""
         if block.awaits_turn:
-            await block.claim.turn.acquire()
+            await block.holder.turn.acquire()
             block.awaits_turn = False
-            block.claim.sharers += 1
-        await self._set(block.claim, nodes)
+            block.holder.sharers += 1
+        await self._set(block.holder, nodes)
         _AROUND.set((*(outer for outer in _AROUND.get() if outer.is_open), block))
 
-    async def _set(self, claim: _Claim, nodes: list[Atom] | None) -> None:
+    async def _set(self, holder: _Holder, nodes: list[Atom] | None) -> None:
         """One block at a time locks further nodes, because a failed attempt would undo that of another block."""
-        async with claim.setting:
-            if not claim.covers(nodes):
-                await self.locks.acquire(claim.lock, nodes, None)
-                claim.add(nodes)
-                self.locks.on_loss(claim.pid, claim.lock, claim.lose)
+        async with holder.setting:
+            if not holder.covers(nodes):
+                await self.locks.acquire(holder.lock, nodes, None)
+                holder.add(nodes)
+                self.locks.on_loss(holder.pid, holder.lock, holder.lose)
                 return
-        await self.locks.acquire(claim.lock, nodes, None)  # The lock may have ended with a connection.
+        await self.locks.acquire(holder.lock, nodes, None)  # The lock may have ended with a connection.
 
     def leave(self, block: _Block) -> dict[Atom, Request]:
         """End a block without waiting. Return the requests that free the lock, if that has happened."""
-        claim = block.claim
+        holder = block.holder
         block.is_open = False
         block.task = None  # The task's context has the block, and that cycle would wait for the garbage collector.
-        claim.blocks -= 1
-        if not claim.blocks:
-            del self._claims[claim.pid, term_key(claim.lock)]
+        holder.blocks -= 1
+        if not holder.blocks:
+            del self._holders[holder.pid, term_key(holder.lock)]
         if block.awaits_turn:
             return {}
-        claim.sharers -= 1
-        return {} if claim.sharers else self._end_turn(claim)
+        holder.sharers -= 1
+        return {} if holder.sharers else self._end_turn(holder)
 
-    def _end_turn(self, claim: _Claim) -> dict[Atom, Request]:
-        claim.is_lost = False
-        if claim.turn.locked():
-            claim.turn.release()
-        nodes, claim.nodes = claim.nodes, set()
+    def _end_turn(self, holder: _Holder) -> dict[Atom, Request]:
+        holder.is_lost = False
+        if holder.turn.locked():
+            holder.turn.release()
+        nodes, holder.nodes = holder.nodes, set()
         if nodes is None:
-            return self.locks.release(claim.lock, None)
-        return self.locks.release(claim.lock, [*nodes]) if nodes else {}
+            return self.locks.release(holder.lock, None)
+        return self.locks.release(holder.lock, [*nodes]) if nodes else {}
 
 
 class Transaction(Struct, frozen=True):
@@ -160,18 +160,18 @@ class Transaction(Struct, frozen=True):
         self.blocks.append(block)
         if self.turns.locks.can_be_lost:
             block.limit = await self.turns.locks.limit().__aenter__()
-            block.claim.limits.append(block.limit)
+            block.holder.limits.append(block.limit)
 
     async def __aexit__(self, kind: type[BaseException] | None, *details: Any) -> None:
         # An exit stack may end a block in another task than the one that began it.
         own = [block for block in self.blocks if block.task is asyncio.current_task()]
         block = (own or self.blocks)[-1]
         self.blocks.remove(block)
-        is_lost = block.claim.is_lost
+        is_lost = block.holder.is_lost
         requests = self.turns.leave(block)
         is_cancelled = kind is not None and not issubclass(kind, Exception)
         if block.limit is not None:
-            block.claim.limits.remove(block.limit)
+            block.holder.limits.remove(block.limit)
             try:
                 await block.limit.__aexit__(kind, *details)  # It doesn't wait.
             except TimeoutError:  # The loss alone has cancelled the block.

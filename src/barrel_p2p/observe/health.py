@@ -224,7 +224,7 @@ def _row(finding: Finding) -> Row:
 # --- load -------------------------------------------------------------------------------------------------------------
 
 
-class Backlog(Struct, frozen=True):
+class ReminderQueue(Struct, frozen=True):
     """The reminders of a kind that run, and the due ones that wait. ``node`` has the oldest of these."""
 
     running: int = 0
@@ -241,7 +241,7 @@ class Load(Struct, frozen=True):
     rejected: float  # These count as errors too.
     mean_ms: float | None
     p99_ms: float | None  # the upper bound of its bucket
-    backlog: Backlog = Backlog()  # at the later poll
+    backlog: ReminderQueue = ReminderQueue()  # at the later poll
 
 
 Span = tuple[float, list[float]]  # The seconds between two snapshots of a node, and the ``increase``.
@@ -263,16 +263,16 @@ def follow(trends: Trends, now: Cluster, before: Cluster) -> Trends:
     return {kind: (*trends.get(kind, ())[1 - POINTS :], load) for kind, load in loads.items()}
 
 
-def backlogs(now: Cluster) -> dict[str, Backlog]:
+def backlogs(now: Cluster) -> dict[str, ReminderQueue]:
     """Those of all hosts together. A host of 0.13.0 reports none."""
-    found: dict[str, Backlog] = {}
+    found: dict[str, ReminderQueue] = {}
     for name, snapshot in now.seen.items():
         for work in snapshot["work"]:
             kind = safe_text(work["kind"])
             running, due, oldest_s = (max(0, each) for each in work.get("reminders", (0, 0, 0.0)))
-            others = found.get(kind, Backlog())
+            others = found.get(kind, ReminderQueue())
             oldest_s, node = max((oldest_s, name), (others.oldest_s, others.node))
-            found[kind] = Backlog(others.running + running, others.due + due, oldest_s, node)
+            found[kind] = ReminderQueue(others.running + running, others.due + due, oldest_s, node)
     return found
 
 

@@ -11,13 +11,13 @@ the map. Stamps are wall times, so all this is measured by our wall clock. The `
 
 A value counts as removed if the map lacks it, and the version vector says that it has been here. So no acknowledged
 write counts as removed as long as each span is true. Spans travel only between equal copies, which keeps them true.
-They begin as a node's claim about its own writes, and that claim could be false in three ways:
+They begin as a node's statement about its own writes, and that statement could be false in three ways:
 
 - Two runs of the node overlap, because clocks differ or are corrected by up to a minute. The margins of the vector
   cover that, without any message.
 - The node starts from an old file, and has written elsewhere since. So its span ends where the file ends until the copy
   has caught up. And the removal of an own value always leaves a tombstone here. A missing value above all collected
-  tombstones is therefore one that the file lacks. The node takes it, and withdraws its claim about earlier runs.
+  tombstones is therefore one that the file lacks. The node takes it, and withdraws its statement about earlier runs.
 - The node has no file, and its clock was set back by more than the margin. As soon as it hears how far others have
   seen its writes, it stamps above that time, and writes again what it has written since its start.
 
@@ -179,7 +179,7 @@ class MapState:
         self._ttl = tombstone_ttl_ms
         self._begun_ms = wall_ms
         self._since = self.clock.now(wall_ms)  # we have seen all our writes from here on
-        self._claimed = self._since  # up to here we told other nodes that they have seen our writes
+        self._announced = self._since  # up to here we told other nodes that they have seen our writes
         self._latest = self._since  # the greatest known stamp of a write of ours
         self._floor = 0  # our next write is stamped above this
         self._recent: dict[Hashable, None] = {}  # keys written since our start
@@ -328,8 +328,8 @@ class MapState:
     def _admit_forgotten(self, entries: Iterable[Entry]) -> None:
         """Shorten our span if it has values that are missing here, although no collected tombstone explains that."""
         for entry in entries:
-            is_claimed = entry.node == self.node and entry.stamp >= self._since
-            if is_claimed and entry.stamp > max(self._collected, self.map.stamp_of(entry.key)):
+            is_announced = entry.node == self.node and entry.stamp >= self._since
+            if is_announced and entry.stamp > max(self._collected, self.map.stamp_of(entry.key)):
                 self._since = max(successor(entry.stamp), pack(self._begun_ms))
                 self.seen.forget(self.node)
 
@@ -350,7 +350,7 @@ class MapState:
     def _stamp_above(self, seen: int, wall_ms: int) -> Applied:
         """Other nodes have seen writes of ours up to ``seen``: stamp above that, and write again what is below.
 
-        The clock stays, because any node can make such a claim, and the clock stamps for all maps of this node.
+        The clock stays, because any node can make such a statement, and the clock stamps for all maps of this node.
         """
         beyond = pack((seen >> 32) + 1)  # stamps above a floor hardly grow, so all of them are in that millisecond
         self._since = max(self._since, beyond)
@@ -396,14 +396,14 @@ class MapState:
             if node == self.node and span != NOTHING:
                 self._since = min(self._since, span[0])
                 self._floor = max(self._floor, span[1])
-                self._claimed = max(self._claimed, span[1])
+                self._announced = max(self._announced, span[1])
                 self._collected = span[1]  # Each collection writes the vector.
                 self._doubts_file = self._catches_up
                 self.seen.forget(node)
             self.seen.advance(node, *span)
             self.seen.meet(node, heard)
             self._past_writers.had_values(node, pack(wall_ms))  # The file doesn't tell when the last one was removed.
-        self._claim(max(self.clock.last, self._floor))
+        self._announce(max(self.clock.last, self._floor))
         return refused
 
     def caught_up(self) -> None:
@@ -569,7 +569,7 @@ class MapState:
             elif self._writer is not None and node in self.seen:
                 # The entries of a dead node end by this time, and busy copies always differ.
                 self.seen.meet(node, heard)
-        return self._stamp_above(told, wall_ms) if told > self._claimed else Applied()
+        return self._stamp_above(told, wall_ms) if told > self._announced else Applied()
 
     def believe(self, vector: Any, wall_ms: int) -> None:
         self._merge_rows(read_vector(vector, wall_ms + self._rules.max_ahead_ms), wall_ms)
@@ -595,10 +595,10 @@ class MapState:
     def _advance(self, wall_ms: int) -> None:
         """Extend our own span up to now, since our next write is stamped above it."""
         until = max(self.clock.now(wall_ms), self._floor)
-        self._claimed = max(self._claimed, until)
-        self._claim(min(until, min(self.uncommitted) - 1) if self.uncommitted else until)
+        self._announced = max(self._announced, until)
+        self._announce(min(until, min(self.uncommitted) - 1) if self.uncommitted else until)
 
-    def _claim(self, until: int) -> None:
+    def _announce(self, until: int) -> None:
         if until >= self._since and not self._doubts_file:
             self.seen.advance(self.node, self._since, until)
         else:

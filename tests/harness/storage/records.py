@@ -30,4 +30,4 @@ def remember_only(monkeypatch, count):
         return refusal
 
     monkeypatch.setattr(AtomicMethods, "_make_room", make_room_and_expire)
-    monkeypatch.setattr(Replies, "fills_page", lambda self: False)
+    monkeypatch.setattr(Replies, "fills_segment", lambda self: False)

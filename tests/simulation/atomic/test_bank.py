@@ -281,10 +281,10 @@ async def run_bank(world):
 
 
 @pytest.mark.parametrize("seed", seeds(1, first=1, for_release=2))
-@pytest.mark.parametrize("has_pages", [True, False], ids=["with pages", "with ids that expire at once"])
-def test_every_transfer_ends_the_money_is_exact_and_no_reply_stays_held(seed, has_pages, monkeypatch, tmp_path):
+@pytest.mark.parametrize("has_segments", [True, False], ids=["with segments", "with ids that expire at once"])
+def test_every_transfer_ends_the_money_is_exact_and_no_reply_stays_held(seed, has_segments, monkeypatch, tmp_path):
     world = World(seed)
-    if has_pages:
+    if has_segments:
         monkeypatch.setattr(replies, "MAX_SETTLED", 1)
     else:
         remember_only(monkeypatch, 1)

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from barrel_p2p.cluster.reminders.runs import HANDOVER_S
+from barrel_p2p.cluster.reminders.runs import NEW_OWNER_DELAY_S
 from barrel_p2p.testing.world import World
 
 
@@ -57,7 +57,7 @@ def test_a_reminder_from_before_the_start_still_waits():
         await host.start()
         await runs.lateness(host, "new")
         assert [key for key, _ in runs] == ["old", "new"]
-        assert runs[0][1] - began > 0.9 * HANDOVER_S
+        assert runs[0][1] - began > 0.9 * NEW_OWNER_DELAY_S
 
     World().play(play)
 
@@ -72,7 +72,7 @@ def test_a_node_that_expects_others_still_waits(others):
             await asyncio.sleep(5)
             await host.stop()
             host = await seed.restart()
-        assert await runs.lateness(host, "first") > 0.8 * HANDOVER_S
+        assert await runs.lateness(host, "first") > 0.8 * NEW_OWNER_DELAY_S
 
     World().play(play)
 
@@ -82,7 +82,7 @@ def test_a_run_that_has_begun_alone_is_not_repeated_by_the_cluster_that_the_node
     async def play(world):
         runs = Runs(world, seconds=3)
         members = await world.cluster(2, runs.app)
-        await asyncio.sleep(2 * HANDOVER_S)
+        await asyncio.sleep(2 * NEW_OWNER_DELAY_S)
         host = await world.start("late", runs.app)
         await asyncio.gather(*(remind(host, key, 0) for key in range(20)))
         await host.run(host.node.join, members[0].name)

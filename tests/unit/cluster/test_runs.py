@@ -11,7 +11,7 @@ from barrel_p2p.cluster.placement.rendezvous import RING_SIZE, partition
 from barrel_p2p.cluster.reminders.kinds import check
 from barrel_p2p.cluster.reminders.runs import (
     CLOCK_CHECK_MS,
-    HANDOVER_S,
+    NEW_OWNER_DELAY_S,
     PER_TURN,
     RETRY_S,
     STALE,
@@ -42,9 +42,9 @@ class RunsModel:
     def __init__(self) -> None:
         self.is_ready = True
         self.retry_s: float | None = None
-        self.runs = Runs(is_ready=lambda _: self.is_ready, is_claimed=lambda _: False)
+        self.runs = Runs(is_ready=lambda _: self.is_ready, is_reserved=lambda _: False)
         self.timers: dict[Any, float] = {}
-        self.tell(Owned("mail", ALL), -HANDOVER_S)
+        self.tell(Owned("mail", ALL), -NEW_OWNER_DELAY_S)
 
     def remind(self, key: Any, after_ms: int, now: float = 0.0) -> None:
         self.tell(Changed(term_key(key), Job("mail", term_key(key), partition(key), NOW + after_ms, key)), now)
@@ -90,13 +90,13 @@ def test_others_wait_and_a_new_owner_waits_for_the_news_of_the_former_one(key: A
     world.remind(key, 0)
     assert world.fired(1.0) == []
     world.tell(Owned("mail", ALL), 1.0)
-    assert world.fired(60.0) == [(1.0 + HANDOVER_S, key)]
+    assert world.fired(60.0) == [(1.0 + NEW_OWNER_DELAY_S, key)]
 
 
 def test_a_node_that_joins_a_cluster_waits_for_its_news(world: RunsModel) -> None:
     world.tell(Joined(), 0.0)
     world.remind("new", 0)
-    assert world.fired(60.0) == [(HANDOVER_S, "new")]
+    assert world.fired(60.0) == [(NEW_OWNER_DELAY_S, "new")]
 
 
 def test_reminders_that_must_wait_hold_up_no_others(world: RunsModel) -> None:
@@ -108,7 +108,7 @@ def test_reminders_that_must_wait_hold_up_no_others(world: RunsModel) -> None:
         world.remind(key, 1000)
     assert world.fired(60.0) == [
         *((1.0, key) for key in keys if partition(key) not in (theirs, moved)),
-        *((HANDOVER_S, key) for key in keys if partition(key) == moved),
+        *((NEW_OWNER_DELAY_S, key) for key in keys if partition(key) == moved),
     ]
 
 

@@ -55,7 +55,7 @@ NEXT_MS_S: Final = 0.002  # a sleep that ends in a later millisecond, although u
 # From a write to the comparison, which many writes share. While copies differ, it grows to the replicas' own interval.
 COMPARE: Final = Backoff(1.0, 30.0)
 NAME: Final = Everywhere("reminders")
-HAND_OVER_S: Final = 3.0  # for the writes of processes that end with their node
+DELIVERY_TIMEOUT_S: Final = 3.0  # for the writes of processes that end with their node
 SEND_OFF_S: Final = 0.1  # for a neighbour's answer. Without one, the transport has still had time to send.
 INDEXED_AT_ONCE: Final = 1000  # reminders in one turn of the event loop
 MAX_CACHED_KEYS: Final = 1024  # with their partitions; more than a node has between a write and its prompt run
@@ -305,14 +305,14 @@ class Copy(NodeService):
     async def hand_over(self) -> None:
         """Deliver what this node has written since the drain of its stop, and end the copy for ``copies``."""
         with suppress(TimeoutError):
-            async with self.context.timeout(HAND_OVER_S):
+            async with self.context.timeout(DELIVERY_TIMEOUT_S):
                 await self.file.settled()
         self._announce()
         self._timers.close()
         copy = self._copies.sharing.copies.get(NAME)
         try:
             if copy is not None and copy.owes_writes:
-                await self._copies.delivery.deliver(NAME, copy, HAND_OVER_S, "stops")
+                await self._copies.delivery.deliver(NAME, copy, DELIVERY_TIMEOUT_S, "stops")
         finally:
             self._copies.close(NAME, delivers=False)
 

@@ -49,7 +49,7 @@ from barrel_p2p.term.types import Atom
 log = logging.getLogger("barrel_p2p.reminders")
 
 OFFER: Final = "barrel_p2p_reminders:"  # the prefix of the service of the nodes that have a function for a kind
-CLAIM: Final = "barrel_p2p_reminder_claim:"  # and of the service of a node that works on a key
+RESERVATION: Final = "barrel_p2p_reminder_claim:"  # and of the service of a node that works on a key
 DAY_MS: Final = 86_400_000
 MARK_MS: Final = 7 * DAY_MS  # for which a kind belongs to functions after the last one has gone; longer than an outage
 REVIEW_S: Final = 3600.0
@@ -100,7 +100,9 @@ class Runner(Driver):
         context = self._context = copy.context
         self._machine = runs.Runs(
             is_ready=self._is_ready,
-            is_claimed=lambda index: any(each.node != context.name for each in registry.lookup(_claim(index))),
+            is_reserved=lambda index: any(
+                each.node != context.name for each in registry.lookup(_reservation_name(index))
+            ),
         )
         super().__init__(self._machine, context.calendar)
         self._copy = copy
@@ -327,7 +329,7 @@ class Runner(Driver):
             or self._copy.former_members
         ):
             return False
-        return self._first_old_ms > context.calendar.wall_ms() + runs.HANDOVER_S * 1000
+        return self._first_old_ms > context.calendar.wall_ms() + runs.NEW_OWNER_DELAY_S * 1000
 
     def _is_ready(self, kind: str) -> bool:
         if self._is_paused:
@@ -367,10 +369,10 @@ class Runner(Driver):
                     text = "a reminder of %r can't begin, and is tried again in %g s: %r"
                     log.error(text, job.kind, backoff_s, error)
                     self.tell(runs.Ended(job, backoff_s))
-            case runs.Claim(index, True):
-                self._register(_claim(index), {})
-            case runs.Claim(index, False):
-                self._registry.unregister(_claim(index))
+            case runs.Reserve(index, True):
+                self._register(_reservation_name(index), {})
+            case runs.Reserve(index, False):
+                self._registry.unregister(_reservation_name(index))
 
     def _begin(self, run: runs.Run) -> None:
         job, work, runtime = run.job, self._work.get(run.job.kind, self.delivery), self._context.runtime
@@ -474,6 +476,6 @@ def _offer(kind: str) -> Atom:
     return Atom(OFFER + kind)
 
 
-def _claim(index: Hashable) -> str:
+def _reservation_name(index: Hashable) -> str:
     """A text and no atom, because Erlang nodes never free their atoms."""
-    return f"{CLAIM}{key_hash(index):x}"
+    return f"{RESERVATION}{key_hash(index):x}"

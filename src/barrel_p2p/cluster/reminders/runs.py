@@ -3,10 +3,10 @@
 Each partition of a kind has an owner. A reminder stays in the map until its run has ended, so the next owner repeats
 what a dead node has begun, with the same token. A reminder runs once if no node fails. These rules see to that:
 
-- A node that has just become the owner waits for ``HANDOVER_S``. By then the former owner knows that it lost the key.
-  The new owner has also learned which runs are done. It needn't wait for jobs that no other node can know.
-- A function may outlast ``HANDOVER_S``. So its node *claims* the key, and the next owner waits while the claim lasts.
-  Short runs need no claim, and cost no message for it.
+- A node that has just become the owner waits for ``NEW_OWNER_DELAY_S``. By then the former owner knows that it lost the
+  key. The new owner has also learned which runs are done. It needn't wait for jobs that no other node can know.
+- A function may outlast ``NEW_OWNER_DELAY_S``. So its node *reserves* the key, and the next owner waits while the
+  reservation lasts. Short runs need no reservation, and cost no message for it.
 - A node that restarts may have reminders on its disk that others have run since. This machine hears of them only when
   ``absence`` releases them.
 """
@@ -26,14 +26,14 @@ from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.support.tables import remove_inner
 
-HANDOVER_S: Final = 5.0  # news of a node travels up to a second per hop
+NEW_OWNER_DELAY_S: Final = 5.0  # news of a node travels up to a second per hop
 RETRY_S: Final = 1.0  # The poll interval for due reminders that wait for something.
 CLOCK_CHECK_MS: Final = 60_000  # The longest time between two checks of the wall clock, which may be set.
 PER_TURN: Final = 50  # reminders that run in one turn of the event loop; takes some 3 ms
 TURN_S: Final = 0.002  # until the next ones
 STALE: Final = 1000  # alarms of replaced reminders that are kept beside those of the present ones
 MAX_RUNNING: Final = 100  # functions of one kind on one node
-CLAIM_S: Final = 1.0  # a run is claimed after one or two such periods, well within ``HANDOVER_S``
+RESERVE_AFTER_S: Final = 1.0  # a key is reserved after one or two such periods, well within ``NEW_OWNER_DELAY_S``
 BACKOFF: Final = Backoff(1.0, 300.0)  # after a job has failed
 
 
@@ -61,7 +61,7 @@ class Owned(Struct, frozen=True):
     """This node owns these partitions of a kind from now on, and may have become ready for its jobs.
 
     Attributes:
-        is_private: Until ``Joined``, no other node can know a job of the kind that is due within ``HANDOVER_S``.
+        is_private: Until ``Joined``, no other node can know a job of the kind that is due within ``NEW_OWNER_DELAY_S``.
     """
 
     kind: str
@@ -92,14 +92,14 @@ class Run(Struct, frozen=True):
     backoff_s: float
 
 
-class Claim(Struct, frozen=True):
+class Reserve(Struct, frozen=True):
     """Tell the other nodes whether this one works on a key."""
 
     index: Hashable
     holds: bool
 
 
-Action = Run | Claim | StartTimer
+Action = Run | Reserve | StartTimer
 
 # --- the machine ------------------------------------------------------------------------------------------------------
 
@@ -117,13 +117,13 @@ class Runs(TableMachine[Event, Action]):
 
     Args:
         is_ready: Returns whether the jobs of a kind can run now.
-        is_claimed: Returns whether another node has claimed a key.
+        is_reserved: Returns whether another node has reserved a key.
     """
 
-    def __init__(self, *, is_ready: Callable[[str], bool], is_claimed: Callable[[Hashable], bool]) -> None:
+    def __init__(self, *, is_ready: Callable[[str], bool], is_reserved: Callable[[Hashable], bool]) -> None:
         super().__init__()
         self._is_ready = is_ready
-        self._is_claimed = is_claimed
+        self._is_reserved = is_reserved
         self._wall_ms = 0
         self._kinds: dict[str, _Kind] = {}
         self._jobs: dict[Hashable, Job] = {}
@@ -132,7 +132,7 @@ class Runs(TableMachine[Event, Action]):
         self._has_joined = False
         self._backoff: dict[Hashable, float] = {}  # of jobs that have failed, for their next failure
         self._running: dict[Hashable, float] = {}  # since when
-        self._claims: dict[Hashable, float] = {}  # when the run was last seen
+        self._reserved: dict[Hashable, float] = {}  # when the run was last seen
 
     def handle(self, event: Event, *, now: float, wall_ms: int) -> list[Action]:  # type: ignore[override]
         """As for every machine. ``wall_ms`` is the wall time in Unix milliseconds."""
@@ -171,17 +171,17 @@ class Runs(TableMachine[Event, Action]):
 
     def _on_owned(self, event: Owned) -> None:
         kind = self._kinds.setdefault(event.kind, _Kind())
-        wait_s = 0 if event.is_private and not self._has_joined else HANDOVER_S
+        wait_s = 0 if event.is_private and not self._has_joined else NEW_OWNER_DELAY_S
         kind.ours = {part: kind.ours.get(part, self._now + wait_s) for part in event.parts}
         if kind.due:
             self._wake("turn", 0)
 
     def _on_joined(self, event: Joined) -> None:
-        """The cluster's owners don't wait, so even a short run needs its claim now."""
+        """The cluster's owners don't wait, so even a short run needs its reservation now."""
         self._has_joined = True
-        self._claim([index for index in self._running if index not in self._claims])
+        self._reserve([index for index in self._running if index not in self._reserved])
         for kind in self._kinds.values():
-            kind.ours = dict.fromkeys(kind.ours, self._now + HANDOVER_S)
+            kind.ours = dict.fromkeys(kind.ours, self._now + NEW_OWNER_DELAY_S)
 
     # --- running ------------------------------------------------------------------------------------------------------
 
@@ -206,12 +206,12 @@ class Runs(TableMachine[Event, Action]):
         alarms = list(islice(merge(*ours), min(PER_TURN, MAX_RUNNING - kind.running)))
         for _, _, job in alarms:
             remove_inner(kind.due, job.part, job.index)
-            if job.index in self._running or self._is_claimed(job.index):
+            if job.index in self._running or self._is_reserved(job.index):
                 self._arm(job, self._wall_ms + round(RETRY_S * 1000))
             else:
                 kind.running += 1
                 self._running[job.index] = self._now
-                self._wake("claims", CLAIM_S)
+                self._wake("reservations", RESERVE_AFTER_S)
                 self._out.append(Run(job, self._backoff.get(job.index, BACKOFF.first)))
         return len(alarms)
 
@@ -227,25 +227,27 @@ class Runs(TableMachine[Event, Action]):
         if kind.due:
             self._wake("turn", 0)
 
-    def _claim(self, indexes: Iterable[Hashable]) -> None:
+    def _reserve(self, indexes: Iterable[Hashable]) -> None:
         for index in indexes:
-            if index not in self._claims:
-                self._out.append(Claim(index, holds=True))
-            self._claims[index] = self._now
+            if index not in self._reserved:
+                self._out.append(Reserve(index, holds=True))
+            self._reserved[index] = self._now
 
-    def _renew_claims(self) -> None:
-        """A claim outlasts its run, so that the removal of the reminder reaches the other nodes first."""
+    def _renew_reservations(self) -> None:
+        """A reservation outlasts its run, so that the removal of the reminder reaches the other nodes first."""
         running = self._running.items()
-        self._claim([index for index, since in running if index in self._claims or self._now - since >= CLAIM_S])
-        for index in [index for index, seen in self._claims.items() if self._now - seen > 1.5 * CLAIM_S]:
-            del self._claims[index]
-            self._out.append(Claim(index, holds=False))
-        if self._running or self._claims:
-            self._wake("claims", CLAIM_S)
+        self._reserve(
+            [index for index, since in running if index in self._reserved or self._now - since >= RESERVE_AFTER_S]
+        )
+        for index in [index for index, seen in self._reserved.items() if self._now - seen > 1.5 * RESERVE_AFTER_S]:
+            del self._reserved[index]
+            self._out.append(Reserve(index, holds=False))
+        if self._running or self._reserved:
+            self._wake("reservations", RESERVE_AFTER_S)
 
     def _on_timer_fired(self, event: TimerFired) -> None:
         self._wakes.pop(event.timer, None)
         if event.timer == "turn":
             self._turn()
         else:
-            self._renew_claims()
+            self._renew_reservations()

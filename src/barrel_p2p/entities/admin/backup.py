@@ -1,4 +1,4 @@
-"""Copies the states and reminders of a kind between its store and a file, by pages."""
+"""Copies the states and reminders of a kind between its store and a file, a few rows at a time."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from barrel_p2p.entities.admin.service import StateAdmin
 from barrel_p2p.entities.admin.together import together
 from barrel_p2p.entities.admin.wire import Entry
 from barrel_p2p.entities.keys import describe
-from barrel_p2p.entities.record import pages
+from barrel_p2p.entities.record import segments
 from barrel_p2p.entities.record.record import Record, Reminder, decode
 from barrel_p2p.errors import DecodeError, StateUnavailable
 from barrel_p2p.support.slices import batched
 from barrel_p2p.term.types import Atom
 
-PAGES_AT_ONCE: Final = 4  # The concurrent requests of a restore. One is stored while the next ones travel.
+BATCHES_AT_ONCE: Final = 4  # The concurrent requests of a restore. One is stored while the next ones travel.
 
 
 class Observer:
@@ -38,20 +38,20 @@ class Observer:
         raise error
 
 
-def paged(entries: Iterable[Entry]) -> Iterator[tuple[Entry, ...]]:
+def in_batches(entries: Iterable[Entry]) -> Iterator[tuple[Entry, ...]]:
     """Yield as many entries at a time as one request may have."""
-    page: list[Entry] = []
+    batch: list[Entry] = []
     size = 0
     for entry in entries:
         length = wire.size_of(entry)
-        if page and (len(page) == wire.PAGE_ROWS or size + length > wire.PAGE_BYTES):
-            yield tuple(page)
-            page = []
+        if batch and (len(batch) == wire.PAGE_ROWS or size + length > wire.PAGE_BYTES):
+            yield tuple(batch)
+            batch = []
             size = 0
-        page.append(entry)
+        batch.append(entry)
         size += length
-    if page:
-        yield tuple(page)
+    if batch:
+        yield tuple(batch)
 
 
 # --- backing up -------------------------------------------------------------------------------------------------------
@@ -94,7 +94,9 @@ async def write_kind(admin: StateAdmin, kind: str, host: Atom, out: OpenFile, fi
         reminders = await _reminders(admin, kind, host)
         async with aclosing(batches(admin, kind, host, whole=True)) as found:
             async for entries in found:
-                count += sum(bool(_record(kind, row, data).state) for row, data in entries if not pages.is_page(row))
+                count += sum(
+                    bool(_record(kind, row, data).state) for row, data in entries if not segments.is_segment(row)
+                )
                 await out.run(writer.add, entries)
                 seen.advanced(count, None)
         reminders |= await _reminders(admin, kind, host)
@@ -152,9 +154,11 @@ class KindRestore:
         await self._ask(wire.Hosts())  # A wrong host is an error even if the backup is empty.
         done = skipped = 0
         async for entries in self._chunks(self._held_entries()):
-            await together(map(self._store_page, paged(entry for entry in entries if pages.is_page(entry[0]))))
-            records = [entry for entry in entries if not pages.is_page(entry[0])]
-            for result in await together(map(self._store_page, paged(records))):
+            await together(
+                map(self._store_batch, in_batches(entry for entry in entries if segments.is_segment(entry[0])))
+            )
+            records = [entry for entry in entries if not segments.is_segment(entry[0])]
+            for result in await together(map(self._store_batch, in_batches(records))):
                 skipped += result.count
                 for row in result.rows:
                     seen.skipped(row)
@@ -169,15 +173,15 @@ class KindRestore:
         done = 0
         held = ((row, b"") for row, record, _ in self._records() if record is not None and record.reminders)
         async for entries in self._chunks(held):
-            await together(self._ask(wire.ReleaseAll(tuple(row for row, _ in page))) for page in paged(entries))
+            await together(self._ask(wire.ReleaseAll(tuple(row for row, _ in batch))) for batch in in_batches(entries))
             done += len(entries)
             seen.advanced(done, self._held)
 
     async def _chunks(self, entries: Iterator[Entry]) -> AsyncGenerator[list[Entry], None]:
         """Run an iterator over the file on its worker."""
-        some = batched(paged(entries), PAGES_AT_ONCE)
+        some = batched(in_batches(entries), BATCHES_AT_ONCE)
         while chunk := await self._source.run(next, some, None):
-            yield [entry for page in chunk for entry in page]
+            yield [entry for batch in chunk for entry in batch]
 
     def _held_entries(self) -> Iterator[Entry]:
         for row, record, data in self._records():
@@ -190,15 +194,15 @@ class KindRestore:
                 yield row, data
 
     def _records(self) -> Iterator[tuple[bytes, Record | None, bytes]]:
-        """Yield each entry with its record, which has all reminders of its key. A page of replies has no record."""
+        """Yield each entry with its record, which has all reminders of its key. A segment of replies has no record."""
         apart = dict(self._reader.reminders)
         for row, data in self._reader.entries():
-            record = None if pages.is_page(row) else _with(_record(self.kind, row, data), apart.pop(row, ()))
+            record = None if segments.is_segment(row) else _with(_record(self.kind, row, data), apart.pop(row, ()))
             yield row, record, data
         for row, reminders in apart.items():
             yield row, _with(decode(b""), reminders), b""
 
-    async def _store_page(self, entries: tuple[Entry, ...]) -> wire.Result:
+    async def _store_batch(self, entries: tuple[Entry, ...]) -> wire.Result:
         return await self._ask(wire.RestoreAll(entries, self._overwrite))
 
     async def _ask(self, request: wire.Request) -> wire.Result:

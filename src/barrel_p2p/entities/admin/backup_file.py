@@ -9,7 +9,7 @@ six zeros                                                                  not i
 SHA-256 of all the above
 
 From version 3 on, a state may be a whole record. From version 4 on, a record may have version 2, and an entry may be a
-page of replies, which comes before its record.
+segment of replies, which comes before its record.
 """
 
 from __future__ import annotations

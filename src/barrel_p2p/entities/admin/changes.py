@@ -12,7 +12,7 @@ from barrel_p2p.entities.admin.replacing import replace
 from barrel_p2p.entities.admin.together import together
 from barrel_p2p.entities.hosting.driver import HostDriver
 from barrel_p2p.entities.keys import Key, term_of
-from barrel_p2p.entities.record import pages
+from barrel_p2p.entities.record import segments
 from barrel_p2p.entities.record.former import adopt
 from barrel_p2p.entities.record.record import Change, Record, Reminder, decode
 from barrel_p2p.entities.record.store import StateStore
@@ -64,13 +64,13 @@ class Changes:
             await self._host.migration.cancel_all(key)
         (old,) = [old async for _, old in self._change({row: change}, overwrites=request.overwrites)]
         if not request.state:
-            await pages.delete_all(states.checked_store(), states.kind, row, old, wall_ms)
+            await segments.delete_all(states.checked_store(), states.kind, row, old, wall_ms)
         return bool(old.state)
 
     async def restore(self, request: wire.RestoreAll) -> wire.Result:
         overwrites, wall_ms = request.overwrites, self._context.calendar.wall_ms()
-        await together(self._restore_page(row, data) for row, data in request.entries if pages.is_page(row))
-        saved = {row: await self._admitted(data) for row, data in request.entries if not pages.is_page(row)}
+        await together(self._restore_segment(row, data) for row, data in request.entries if segments.is_segment(row))
+        saved = {row: await self._admitted(data) for row, data in request.entries if not segments.is_segment(row)}
         for row in saved:
             key_of(row)
         changes = {row: records.restoring(record, wall_ms, overwrites=overwrites) for row, record in saved.items()}
@@ -83,10 +83,10 @@ class Changes:
                     differing.append(row)
         return wire.Result(count=kept, rows=tuple(differing))
 
-    async def _restore_page(self, row: bytes, data: bytes) -> None:
+    async def _restore_segment(self, row: bytes, data: bytes) -> None:
         states = self._states
         await states.layout.require_records()
-        await pages.restore(states.checked_store(), states.kind, row, data, self._context.calendar.wall_ms())
+        await segments.restore(states.checked_store(), states.kind, row, data, self._context.calendar.wall_ms())
 
     async def _admitted(self, data: bytes) -> Record:
         """Decode a record of a backup, and prepare the kind for it."""

@@ -11,9 +11,9 @@ from barrel_p2p.entities.admin import wire
 from barrel_p2p.entities.atomic.replies import restored
 from barrel_p2p.entities.hosting.driver import HostDriver
 from barrel_p2p.entities.keys import LAYOUT_ROW, Key, term_of
-from barrel_p2p.entities.record import pages
+from barrel_p2p.entities.record import segments
 from barrel_p2p.entities.record.former import read_adoptable
-from barrel_p2p.entities.record.record import EMPTY, TOMBSTONE, Chain, Change, Record, decode, has_pages
+from barrel_p2p.entities.record.record import EMPTY, TOMBSTONE, Chain, Change, Record, decode, has_segments
 from barrel_p2p.errors import DecodeError
 from barrel_p2p.storage import listing
 
@@ -24,7 +24,7 @@ def rows(host: HostDriver) -> AsyncGenerator[bytes, None]:
 
 
 def _is_record(row: bytes) -> bool:
-    return row != LAYOUT_ROW and not pages.is_page(row)
+    return row != LAYOUT_ROW and not segments.is_segment(row)
 
 
 def _items(host: HostDriver) -> aclosing[AsyncGenerator[tuple[bytes, bytes | None], None]]:
@@ -50,10 +50,10 @@ async def entries(host: HostDriver, *, whole: bool) -> AsyncGenerator[wire.Entry
             if not whole:
                 if state := decode(data).state:
                     yield row, state
-            elif data and has_pages(data):
+            elif data and has_segments(data):
                 wall_ms = host.context.calendar.wall_ms()
                 async with aclosing(
-                    pages.for_backup(host.states.checked_store(), host.kind, row, data, wall_ms)
+                    segments.for_backup(host.states.checked_store(), host.kind, row, data, wall_ms)
                 ) as found:
                     async for entry in found:
                         yield entry
@@ -132,7 +132,7 @@ def restoring(saved: Record, wall_ms: int, *, overwrites: bool) -> Change:
                 replies[id_] = reply
             replies[id_] = restored(replies[id_], wall_ms)
         new = adding(saved, overwrites=overwrites)(old)
-        chains = pages.restored_chains(saved, kept, wall_ms)
+        chains = segments.restored_chains(saved, kept, wall_ms)
         return replace(new, state=saved.state or old.state, replies=replies, holds=holds, origin=origin, chains=chains)
 
     return restore

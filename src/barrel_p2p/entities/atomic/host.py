@@ -137,7 +137,7 @@ class AtomicMethods:
         stored = state.replies.find(header.id)
         is_in_record = stored is not None
         if stored is None and header.is_external and state.replies.chains:
-            stored = await self._find_in_pages(entity, state, header.id)
+            stored = await self._find_in_segments(entity, state, header.id)
         if stored is None:
             if self._fenced.pop(header.ticket, False):  # A retry proves that its caller still has its claim.
                 return Refused((RETRY, "its caller may have been replaced"))
@@ -163,8 +163,8 @@ class AtomicMethods:
             if state.replies.has_aged:  # A full key writes nothing else, and its next process must not count anew.
                 await self._store_replies(entity)
             return Refused((RETRY, wire.FULL))
-        if state.replies.fills_page():
-            await self._add_pages(entity, state)
+        if state.replies.fills_segment():
+            await self._add_segments(entity, state)
         return None
 
     async def _stored_id(self, entity: EntityProcess, state: AtomicState, id_: bytes, given: Any) -> bytes:
@@ -173,10 +173,10 @@ class AtomicMethods:
         if former is None or id_ != wire.external_id(given):
             return id_
         former_id = wire.external_id(former)
-        reply = state.replies.stored.get(former_id) or await self._find_in_pages(entity, state, former_id)
+        reply = state.replies.stored.get(former_id) or await self._find_in_segments(entity, state, former_id)
         if reply is None or PLAIN_ID in reply.callers:
             return id_
-        if id_ in state.replies.stored or await self._find_in_pages(entity, state, id_):
+        if id_ in state.replies.stored or await self._find_in_segments(entity, state, id_):
             text = "%s has run the request_id %.200r twice, on 0.3.0 and on 0.4.0. Check its state"
             log.warning(text, entity.activity, given)
             return id_
@@ -184,17 +184,17 @@ class AtomicMethods:
         log.warning(text, entity.activity, given, former)
         return former_id
 
-    async def _find_in_pages(self, entity: EntityProcess, state: AtomicState, id_: bytes) -> StoredReply | None:
+    async def _find_in_segments(self, entity: EntityProcess, state: AtomicState, id_: bytes) -> StoredReply | None:
         archive = self._archive(entity, state)
         if archive.rules_out(state.replies.chains, id_):
             return None
         with entity.lease.unmeasured_wait():
             return await archive.find(state.replies.chains, id_)
 
-    async def _add_pages(self, entity: EntityProcess, state: AtomicState) -> None:
-        """Move the settled replies to pages. The record names these with its next write, and until then has both."""
+    async def _add_segments(self, entity: EntityProcess, state: AtomicState) -> None:
+        """Move the settled replies to segments. The record names these with its next write, and until then has both."""
         replies = state.replies
-        while replies.fills_page():
+        while replies.fills_segment():
             with entity.lease.unmeasured_wait():
                 chains, ids = await self._archive(entity, state).add(replies.chains, replies.settled())
             if not ids:
@@ -203,7 +203,7 @@ class AtomicMethods:
 
     def _archive(self, entity: EntityProcess, state: AtomicState) -> Archive:
         if state.archive is None:
-            state.archive = Archive(self._context, entity.lease.pages())
+            state.archive = Archive(self._context, entity.lease.segments())
         return state.archive
 
     async def _wait_for_room(self, entity: EntityProcess, state: AtomicState, call: Call, header: CallHeader) -> bool:

@@ -5,7 +5,7 @@ monotonic clock of the process, and begins again in the next process. The wall c
 hosts may disagree by that much.
 
 The reply to an external id is *settled* once no caller pins it. It stays for a day. Settled replies leave the record
-in batches, for the pages of the key (``archive``).
+in batches, for the segments of the key (``archive``).
 
 A *held* reply belongs to a run of an entity, which releases it (``holds``). It expires only if nobody renews it, see
 ``Reply.aged``. Held replies have a budget of their own, so unfinished work doesn't block other callers.
@@ -40,7 +40,9 @@ from barrel_p2p.entities.record.record import (
     living,
 )
 
-MAX_SETTLED: Final = 64  # So many settled replies go to a page. Each write carries them, and a page costs two writes.
+MAX_SETTLED: Final = (
+    64  # So many settled replies go to a segment. Each write carries them, and a segment costs two writes.
+)
 MAX_SETTLED_BYTES: Final = 64 << 10
 MAX_PINNED: Final = 1024  # The most replies that a key keeps for retries. Further calls wait.
 MAX_HELD: Final = 4096  # The most replies held for entities. Small ones then take a sixth of the largest record.
@@ -75,7 +77,7 @@ class Replies:
 
     Attributes:
         stored: The replies as the record has them. If the record has others, this object is outdated.
-        chains: The pages of the key. They change in one write with the replies.
+        chains: The segments of the key. They change in one write with the replies.
         has_aged: Holds have aged since the last ``store_in``.
     """
 
@@ -151,17 +153,17 @@ class Replies:
         for ticket in tickets:
             self._release(ticket, 0)
 
-    def fills_page(self) -> bool:
+    def fills_segment(self) -> bool:
         return self._settled.usage() >= 1
 
     def settled(self) -> Iterator[tuple[bytes, Reply]]:
-        """Yield the settled replies as a page has them. A page outlasts any guard."""
+        """Yield the settled replies as a segment has them. A segment outlasts any guard."""
         for id_ in self._settled.sizes:
             reply = self._all[id_]
             yield id_, replace(reply, pinned_s=0, callers=tuple(_digests(reply)))
 
     def move_to(self, chains: tuple[Chain, ...], ids: Iterable[bytes]) -> None:
-        """A new page of these chains has the replies to these ids."""
+        """A new segment of these chains has the replies to these ids."""
         self.chains = chains
         for id_ in ids:
             if id_ in self._all:  # It may have expired meanwhile.
@@ -279,7 +281,7 @@ class Replies:
 
 
 def outlasts_retries(reply: Reply, header: CallHeader, wall_ms: int) -> bool:
-    """Whether a reply in a page needs no pin for this caller."""
+    """Whether a reply in a segment needs no pin for this caller."""
     return header.pinned_s < HOLD_S and reply.until_ms >= wall_ms + 1000 * header.pinned_s + SKEW_MS
 
 

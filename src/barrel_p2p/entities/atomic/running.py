@@ -79,7 +79,7 @@ class AtomicState(Struct):
     """What the atomic calls of one process share.
 
     Attributes:
-        archive: It exists once the key has pages.
+        archive: It exists once the key has segments.
         run: The method that runs. Changes are staged in it.
         has_failed: The process ends, because its memory may differ from its record.
         starts_again: That was no crash, so its successor gets its timers.

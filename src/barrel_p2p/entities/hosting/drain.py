@@ -45,7 +45,7 @@ log = logging.getLogger("barrel_p2p.entities")
 
 CASTS: Final = b""  # Among the open calls, this reference stands for all running casts.
 POLL_INTERVAL_S: Final = 0.05  # The interval at which a draining process checks whether its calls are answered.
-HAND_OVER_S: Final = 10.0  # The time for ``handoff``, the last save and ``terminate`` after ``drain_timeout``.
+HANDOFF_TIMEOUT_S: Final = 10.0  # The time for ``handoff``, the last save and ``terminate`` after ``drain_timeout``.
 
 
 class _Step(Enum):
@@ -182,7 +182,7 @@ class Drain:
     def _cut(self, limit: str) -> None:
         entity = self._entity
         self._is_cut = True
-        self._timers.start("kill", HAND_OVER_S, self._kill)
+        self._timers.start("kill", HANDOFF_TIMEOUT_S, self._kill)
         if entity.takes_messages and entity.process.task is not None:
             failing = sum(name != REMIND for name in entity.open_calls().values())  # A reminder runs again.
             text = "is still busy after %s, and is interrupted" + (f". Calls that fail: {failing}" if failing else "")
@@ -195,7 +195,9 @@ class Drain:
             "%s has not ended %g s after its drain_timeout, and is killed. What it has not saved is lost. "
             "Give its waits a timeout%s"
         )
-        log.error(text, entity.activity, HAND_OVER_S, stack_text(entity.process.coro), extra=entity.activity.fields())
+        log.error(
+            text, entity.activity, HANDOFF_TIMEOUT_S, stack_text(entity.process.coro), extra=entity.activity.fields()
+        )
         self._host.kill(entity)
 
     def has_caused(self, end: BaseException) -> bool:

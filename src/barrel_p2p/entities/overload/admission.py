@@ -29,17 +29,17 @@ SHED: Final = Refused(OVERLOADED)
 
 
 def verdict_on(
-    call: Call, timeout: float, backlog: Backlog | None, store: InFlight, now: float, *, awaited: bool
+    call: Call, timeout: float, mailbox_delay: MailboxDelay | None, store: InFlight, now: float, *, awaited: bool
 ) -> Any:
     """None if a call may begin. Otherwise its result: ``NOREPLY`` drops it, and ``SHED`` rejects it."""
-    if backlog is not None:
-        return backlog.take(call, timeout, store, now, awaited=awaited)
+    if mailbox_delay is not None:
+        return mailbox_delay.take(call, timeout, store, now, awaited=awaited)
     if not awaited:
         return NOREPLY
     return SHED if store.rejects(timeout, now) else None
 
 
-class Backlog:
+class MailboxDelay:
     """How long the calls in one mailbox have waited. It exists only while there are messages, or an overload."""
 
     __slots__ = (

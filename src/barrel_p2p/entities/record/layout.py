@@ -19,7 +19,7 @@ from barrel_p2p.storage.contract import Store, unavailable
 from barrel_p2p.term.types import Atom
 
 SETTING: Final = "layout"
-READS: Final = "reads_records"  # A host of 0.13.0 writes pages of replies only if each host registers this.
+READS: Final = "reads_records"  # A host of 0.13.0 writes segments of replies only if each host registers this.
 STATES: Final = "states"
 RECORDS: Final = "records"
 TIMEOUT_S: Final = 15.0  # How long a request waits for its turn to write the row.

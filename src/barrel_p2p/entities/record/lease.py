@@ -18,9 +18,9 @@ from typing import Any
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record import record as records
 from barrel_p2p.entities.record.former import adopt, with_origin
-from barrel_p2p.entities.record.pages import Pages
 from barrel_p2p.entities.record.record import Change, Record
 from barrel_p2p.entities.record.schema import StateCodec, has_atomic_methods, state_type
+from barrel_p2p.entities.record.segments import Segments
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.record.waits import StoreWaits, Wait
 from barrel_p2p.errors import StaleEpoch, StateUnavailable
@@ -146,8 +146,8 @@ class StateLease:
             with self.unmeasured_wait():  # It happens once, and says nothing about the next request.
                 await self._states.layout.require_records()
 
-    def pages(self) -> Pages:
-        return Pages(self._states.store, self._states.kind, self._key.part)
+    def segments(self) -> Segments:
+        return Segments(self._states.store, self._states.kind, self._key.part)
 
     def unmeasured_wait(self) -> Wait:
         """A block in which callers learn why the key waits. Its time doesn't count as that of a write."""

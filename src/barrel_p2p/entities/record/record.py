@@ -3,7 +3,7 @@
 A record that has only a state is the bytes of that state, as in all releases. Any other record is a header and
 MessagePack. The header is that of ``storage.due`` if the record needs attention at some time, and else ``UNTIMED``.
 
-A record with pages of replies has version 2, and that number follows its header. The header stays, because stores
+A record with segments of replies has version 2, and that number follows its header. The header stays, because stores
 index it, and because an earlier release would take any other one for a state.
 
 Within a version, a structure may only gain last fields that have defaults: each release skips the fields that it
@@ -36,7 +36,7 @@ EXTERNAL_MS: Final = 24 * HOUR_MS  # How long an external id is remembered.
 MAX_AGE_H: Final = 24  # A hold that nobody renews or releases ends at this age.
 AGING_STEP_MS: Final = 300_000  # The holds of a key whose hours end within one such step age in one write.
 MAX_HOLDS_BYTES: Final = 256 << 10  # A record lists some 5,000 holds. Further holds are released from memory only.
-_WITH_PAGES: Final = bytes((VERSION,))
+_WITH_SEGMENTS: Final = bytes((VERSION,))
 _MAP_32: Final = b"\xdf"  # The tag of a map in MessagePack.
 _NONE: Final[Mapping[Any, Any]] = {}
 
@@ -173,28 +173,28 @@ class RunHolds(Struct, frozen=True, array_like=True, gc=False):
     wait_s: int
 
 
-class PageLink(Struct, frozen=True, array_like=True, gc=False):
-    """A row with older replies, see ``pages``."""
+class SegmentLink(Struct, frozen=True, array_like=True, gc=False):
+    """A row with older replies, see ``segments``."""
 
     name: bytes
     until_ms: int
 
 
 class Chain(Struct, frozen=True, array_like=True, gc=False):
-    """Pages that are found from their newest one. A key has one chain, and after a restore also that of the backup.
+    """Segments that are found from their newest one. A key has one chain, and after a restore also that of the backup.
 
     Attributes:
         until_ms: After this time nobody needs any of them.
-        as_of_ms: The time of the backup that has frozen the chain, or 0. A frozen chain gets no further pages. All
+        as_of_ms: The time of the backup that has frozen the chain, or 0. A frozen chain gets no further segments. All
             that it had then is kept until ``until_ms``, because time in a backup doesn't count.
     """
 
-    newest: PageLink
+    newest: SegmentLink
     until_ms: int
     as_of_ms: int = 0
 
     def keeps(self, until_ms: int, wall_ms: int) -> bool:
-        """Whether one of its pages or replies, which has that expiry, still counts."""
+        """Whether one of its segments or replies, which has that expiry, still counts."""
         return self.until_ms > wall_ms and until_ms > (self.as_of_ms or wall_ms)
 
     def frozen(self, wall_ms: int) -> Chain:
@@ -294,7 +294,7 @@ class Record(Struct, frozen=True, array_like=True, gc=False):
         fields = [self.state, self.key, self.reminders, getattr(self.replies, "raw", self.replies)]
         header = UNTIMED if due_ms is None else due.header(due_ms)
         if self.chains:
-            return header + _WITH_PAGES + _encode([*fields, self.holds, self.origin, self.chains])
+            return header + _WITH_SEGMENTS + _encode([*fields, self.holds, self.origin, self.chains])
         if self.holds or self.origin:
             fields.append(self.holds)
         if self.origin:
@@ -358,13 +358,13 @@ def decode(data: bytes | None) -> Record:
     if not data.startswith((due.TIMED, UNTIMED)):
         return Record(data, b"", _NONE, _NONE)
     try:
-        return _decode(memoryview(data)[_header_size(data) + has_pages(data) :])
+        return _decode(memoryview(data)[_header_size(data) + has_segments(data) :])
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise DecodeError(f"the stored record is damaged: {error}") from None
 
 
-def has_pages(data: bytes) -> bool:
-    return data.startswith((due.TIMED, UNTIMED)) and data.startswith(_WITH_PAGES, _header_size(data))
+def has_segments(data: bytes) -> bool:
+    return data.startswith((due.TIMED, UNTIMED)) and data.startswith(_WITH_SEGMENTS, _header_size(data))
 
 
 def _header_size(data: bytes) -> int:

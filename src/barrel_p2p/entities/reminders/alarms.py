@@ -34,13 +34,13 @@ from barrel_p2p.entities.atomic.holds import Holds
 from barrel_p2p.entities.hosts.views import Views
 from barrel_p2p.entities.keys import Key, describe, term_of
 from barrel_p2p.entities.options import MAX_RUNNING
-from barrel_p2p.entities.record import pages
 from barrel_p2p.entities.record import record as records
+from barrel_p2p.entities.record import segments
 from barrel_p2p.entities.record.record import Edit, Record, Reminder, ReminderId
 from barrel_p2p.entities.record.store import StateStore
 from barrel_p2p.entities.reminders.attempts import RETRY, retry_ms
 from barrel_p2p.entities.reminders.slots import Slots
-from barrel_p2p.entities.reminders.timetable import Backlog, Timetable
+from barrel_p2p.entities.reminders.timetable import DueReminders, Timetable
 from barrel_p2p.entities.reminders.waking import Waking
 from barrel_p2p.entities.request import REMIND
 from barrel_p2p.entities.routing.failures import reason_of
@@ -185,12 +185,12 @@ class Alarms:
             others = [due_ms for each, due_ms in self._due_times(row, record).items() if each != name]
             self._woken.put_all(row, others)
 
-    def backlog(self) -> Backlog:
+    def backlog(self) -> DueReminders:
         """It asks no store, so it counts up to ``MAX_TIMES`` keys."""
         tables = self._due, self._queue, self._woken
         first_ms = min(table.first_ms() for table in tables)
         oldest_s = max(self._context.calendar.wall_ms() - first_ms, 0) / 1000
-        return Backlog(sum(table.count_reminders() for table in tables), oldest_s)
+        return DueReminders(sum(table.count_reminders() for table in tables), oldest_s)
 
     def count_queued(self) -> int:
         """The number of keys that wait for a slot."""
@@ -375,8 +375,8 @@ class Alarms:
     async def _ring(self, row: bytes, has_slot: bool) -> None:
         states = self._states
         try:
-            if pages.is_page(row):
-                await pages.delete_if_due(states.checked_store(), states.kind, row, self._context.calendar.wall_ms())
+            if segments.is_segment(row):
+                await segments.delete_if_due(states.checked_store(), states.kind, row, self._context.calendar.wall_ms())
                 return
             record = self._processes.own_record(row)
             if record is None:

@@ -12,7 +12,7 @@ from msgspec import Struct
 MIN_OUTDATED: Final = 100  # A heap is rebuilt when it has this many more outdated entries than valid ones.
 
 
-class Backlog(Struct, frozen=True):
+class DueReminders(Struct, frozen=True):
     """The reminders of a kind that are due on one host, and don't run yet."""
 
     due: int

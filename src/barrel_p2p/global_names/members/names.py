@@ -3,9 +3,10 @@
 The machine of OTP's protocol holds the names of this node's processes, and shares them with connected nodes that aren't
 members. This module copies them into the ``NameTable``. A registration runs on the node of its process:
 
-1. The node *claims* the name, and then asks all members who has or claims it (``waves``). Of two nodes that do so at
-   once, at least one sees the claim of the other. The node with the greater name then drops its claim and waits. A node
-   goes on only when it has seen no other claim. This is the one-bit algorithm (Lamport, "The Mutual Exclusion Problem,
+1. The node raises its *flag* for the name, and then asks all members who has the name or a flag for it (``waves``). Of
+two nodes that do so at
+   once, at least one sees the flag of the other. The node with the greater name then lowers its flag and waits. A node
+   goes on only when it has seen no other flag. This is the one-bit algorithm (Lamport, "The Mutual Exclusion Problem,
    Part II", Journal of the ACM 33(2), 1986).
 2. The machine registers the process, unless the name is taken.
 3. A second wave carries the entry, so every member knows it when the registration returns.
@@ -14,7 +15,7 @@ Each node speaks only for itself. So no lock outlives its owner, and nothing is 
 Two processes get one name only if their nodes count each other as dead or haven't met. The table shows such a *clash*
 later, and the two nodes settle it by the resolve function::
 
-    {status, Key}                           ->  {Claims, Pid | undefined, Delta}
+    {status, Key}                           ->  {HasFlag, Pid | undefined, Delta}
     {update, Key, Deltas, Losers}           ->  the same, after the losers have lost the name
     checksum                                ->  of the node's own names
     {register, Name, Pid, Method, Replace}  ->  true | false
@@ -95,7 +96,7 @@ class MemberNames(PeerListener):
         self._erlang = erlang
         self._local: dict[bytes, Holder] = {}  # the names in the machine, but not those of joined Erlang nodes
         self._stamps: dict[bytes, int] = {}  # of their registrations. A disputed entry is written again later
-        self._claims: set[bytes] = set()
+        self._flags: set[bytes] = set()
         self._turns: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
         self._changes = asyncio.Semaphore(MAX_CHANGES)
         self._clashes: dict[bytes, None] = {}
@@ -236,7 +237,7 @@ class MemberNames(PeerListener):
         key = digest(holder.name)
         async with AsyncExitStack() as turn:
             await self._take_turn(key, turn)
-            others = await self._claim(key, replace)
+            others = await self._raise_flag(key, replace)
             if others and not replace:
                 return False
             return await self._commit(key, change, [pid for pid in others if pid != holder.pid], turn)
@@ -259,10 +260,10 @@ class MemberNames(PeerListener):
         return pid.node in self._driver.machine.joined
 
     async def _take_turn(self, key: bytes, turn: AsyncExitStack) -> None:
-        """Wait for this node's earlier changes of a name. The end of ``turn`` drops the claim, and lets the next in."""
+        """Wait for this node's earlier changes of a name. The end of ``turn`` lowers the flag, and lets the next in."""
         await turn.enter_async_context(self._turns.setdefault(key, asyncio.Lock()))
         await turn.enter_async_context(self._changes)
-        turn.callback(self._claims.discard, key)
+        turn.callback(self._flags.discard, key)
 
     async def _forward(self, holder: Holder, replace: bool) -> bool | None:
         """Let the node of the process register it. None: that isn't another member with this protocol."""
@@ -276,8 +277,8 @@ class MemberNames(PeerListener):
             await self._context.sleep(pause)
         return None
 
-    async def _claim(self, key: bytes, replace: bool) -> list[Pid]:
-        """Return the processes that have a name. If there are none, or with ``replace``, only this node claims it."""
+    async def _raise_flag(self, key: bytes, replace: bool) -> list[Pid]:
+        """Return the processes that have a name. If there are none, or with ``replace``, only this node has a flag."""
         me = self._context.name
         yields = False
         pause = 0.0
@@ -286,14 +287,14 @@ class MemberNames(PeerListener):
             if not replace and (holders := await self._confirmed(key, listed)):
                 return holders
             if not yields:
-                self._claims.add(key)
+                self._flags.add(key)
             answers = await self._waves.ask_all((STATUS, key), [holder.pid.node for holder in listed])
             rivals, holders = self._read(answers)
             if (holders and not replace) or not (rivals or yields):
                 return holders
             yields = any(rival < me for rival in rivals)
             if yields:
-                self._claims.discard(key)
+                self._flags.discard(key)
                 await wait_until(partial(self._differs, key, listed), self._news, YIELD_S)
             elif rivals:
                 pause = RETRY.after(pause)
@@ -310,13 +311,13 @@ class MemberNames(PeerListener):
         return self._read({node: await self._requests.ask_directly(node, (STATUS, key))})[1]
 
     def _read(self, answers: dict[Atom, Any]) -> tuple[list[Atom], list[Pid]]:
-        """Return the other nodes that claim a name, and the processes that have it."""
+        """Return the other nodes with a flag for a name, and the processes that have it."""
         rivals, holders = [], []
         for node, answer in answers.items():
             match answer:
-                case (bool() as claims, pid, delta) if is_node(node):
+                case (bool() as has_flag, pid, delta) if is_node(node):
                     self._table.learn(delta)
-                    if claims and node != self._context.name:
+                    if has_flag and node != self._context.name:
                         rivals.append(node)
                     if isinstance(pid, Pid):
                         holders.append(pid)
@@ -403,7 +404,7 @@ class MemberNames(PeerListener):
         return pid in losers
 
     def _status(self, key: bytes) -> tuple[bool, Pid | None, Any]:
-        return key in self._claims, self._local[key].pid if key in self._local else None, self._table.delta(key)
+        return key in self._flags, self._local[key].pid if key in self._local else None, self._table.delta(key)
 
     # --- clashes ------------------------------------------------------------------------------------------------------
 
@@ -431,7 +432,7 @@ class MemberNames(PeerListener):
                 if (theirs := self._rival(key)) is None:
                     del self._clashes[key]
                     self._confirm(key)
-                elif key not in self._claims:
+                elif key not in self._flags:
                     await self._settle(key, self._local[key], theirs)
 
     async def _settle(self, key: bytes, ours: Holder, theirs: Holder) -> None:
@@ -468,7 +469,7 @@ class MemberNames(PeerListener):
     def _resolve(self, key: bytes, ours: Pid, theirs: Pid, method: Any) -> bool:
         """Apply the resolve function to our process. False: it hasn't the name, or the name is changing hands."""
         holder = self._local.get(key)
-        if holder is None or holder.pid != ours or key in self._claims:
+        if holder is None or holder.pid != ours or key in self._flags:
             return False
         if not self._driver.resolver.keeps(method, holder.name, ours, theirs):
             self._driver.withdraw(holder.name, ours)

@@ -42,7 +42,7 @@ class _Calls(Struct):
     last_round: int = 0
 
 
-class Backlog:
+class SenderQueue:
     """The waiting requests of one sender. A request without a ``Server`` has no order, like the call of a pool.
 
     Only the other node knows which pid has a name. So neither form of address goes before the other.

@@ -14,7 +14,7 @@ from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
 
-from barrel_p2p.process.backpressure.backlog import LARGE, TURN, Backlog, Server
+from barrel_p2p.process.backpressure.backlog import LARGE, TURN, SenderQueue, Server
 from barrel_p2p.process.backpressure.gates import Gate, Suspension
 from barrel_p2p.process.backpressure.stalls import Stalls
 from barrel_p2p.process.process import Process
@@ -103,7 +103,7 @@ class SendQueue:
         self._overdue: Final[dict[Pid, _Overdue]] = {}
         self._room = 0
         self._queued = 0
-        self._backlogs: Final[dict[Sender, Backlog]] = {}
+        self._backlogs: Final[dict[Sender, SenderQueue]] = {}
         self._heap: list[_Waiter] = []
         self._tickets: Final = itertools.count()
         self._round = 0
@@ -214,7 +214,7 @@ class SendQueue:
     async def wait(self, sender: Sender, server: Server | None = None, *, is_short: bool = False) -> bool:
         """Wait for a turn, which must be used without an await. False: the way may have changed, so check again."""
         if sender not in self._backlogs:
-            self._backlogs[sender] = Backlog()
+            self._backlogs[sender] = SenderQueue()
         round_ = self._backlogs[sender].add(server, self._round, is_short=is_short)
         self._length += 1
         try:

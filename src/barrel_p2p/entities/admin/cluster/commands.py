@@ -14,7 +14,7 @@ from zipfile import ZipFile
 from msgspec import Struct
 
 from barrel_p2p.entities.admin import files, wire
-from barrel_p2p.entities.admin.backup import KindRestore, Observer, paged, write_kind
+from barrel_p2p.entities.admin.backup import KindRestore, Observer, in_batches, write_kind
 from barrel_p2p.entities.admin.backup_file import Writer
 from barrel_p2p.entities.admin.cluster import archive, gaps
 from barrel_p2p.entities.admin.cluster.archive import Archive
@@ -201,12 +201,12 @@ async def restore(
             seen = PartObserver(part, progress, pause)
             done = kept = expired = 0
             await admin.ask_node(nodes[0], wire.SyncTable(part.table))  # Else it could miss the value of a key.
-            pages = paged(parts.entries(part.table))
-            while page := await found.run(next, pages, None):
-                result = await admin.ask_node(nodes[0], wire.WriteTable(part.table, page, overwrite))
+            batches = in_batches(parts.entries(part.table))
+            while batch := await found.run(next, batches, None):
+                result = await admin.ask_node(nodes[0], wire.WriteTable(part.table, batch, overwrite))
                 for key in result.keys:
                     seen.skipped(key)
-                done += len(page)
+                done += len(batch)
                 kept += result.count
                 expired += result.expired
                 progress.expired(part, result.expired)

@@ -9,7 +9,7 @@ import pytest
 from barrel_p2p import CallError, Entity, Refused, StateUnavailable, method
 from barrel_p2p.entities.atomic import archive, replies
 from barrel_p2p.entities.keys import Key
-from barrel_p2p.entities.record import pages
+from barrel_p2p.entities.record import segments
 from barrel_p2p.testing.world import Killed, World
 from harness.costs import work_of_async
 from harness.samples import seeds
@@ -39,9 +39,9 @@ class Counter(Entity):
 
 
 @pytest.fixture
-def small_pages(monkeypatch):
+def small_segments(monkeypatch):
     monkeypatch.setattr(replies, "MAX_SETTLED", 2)
-    monkeypatch.setattr(archive, "MAX_INDEX_BYTES", 200)  # An index has at most four pages.
+    monkeypatch.setattr(archive, "MAX_INDEX_BYTES", 200)  # An index has at most four segments.
 
 
 def cluster(world, size=1, store=None, **options):
@@ -57,9 +57,9 @@ async def add_all(request_ids, key="ann", **arguments):
     return [await add(each, key, **arguments) for each in request_ids]
 
 
-async def page_rows(host):
+async def segment_rows(host):
     async def listed():
-        return [row async for row in store_of(host, Counter).keys(Counter.kind) if pages.is_page(row)]
+        return [row async for row in store_of(host, Counter).keys(Counter.kind) if segments.is_segment(row)]
 
     return await host.run(listed)
 
@@ -72,7 +72,7 @@ async def keys(host):
 
 
 class Faults:
-    """Strikes the owner of the key at random times, and also right before and after the write of a page."""
+    """Strikes the owner of the key at random times, and also right before and after the write of a segment."""
 
     def __init__(self, world, hosts, monkeypatch):
         self.world, self.hosts, self.rng = world, hosts, Random(world.seed)
@@ -81,21 +81,21 @@ class Faults:
         self._turn = asyncio.Lock()
         self._place = None
         self._reached = asyncio.Event()
-        write = pages.Pages.write
+        write = segments.Segments.write
 
         async def trapped(*arguments):
             await self._reach("before")
             await write(*arguments)
             await self._reach("after")
 
-        monkeypatch.setattr(pages.Pages, "write", trapped)
+        monkeypatch.setattr(segments.Segments, "write", trapped)
 
     async def _reach(self, place):
         if place == self._place:
             self._place = None
             self.between_rows += 1
             self._reached.set()
-            await asyncio.sleep(0.01)  # A frozen host goes on from here, when its successor has written other pages.
+            await asyncio.sleep(0.01)  # A frozen host goes on from here, when its successor has written other segments.
 
     async def strike(self, client):
         while self.is_on:
@@ -130,7 +130,7 @@ class Faults:
 @pytest.mark.slow
 @either_store
 @pytest.mark.parametrize("seed", seeds(2, for_release=200))
-def test_each_retry_gets_the_first_reply_whatever_fails(seed, make_store, small_pages, monkeypatch):
+def test_each_retry_gets_the_first_reply_whatever_fails(seed, make_store, small_segments, monkeypatch):
     async def play(world):
         hosts = await cluster(world, 3, make_store())
         client = await world.client(contact_nodes=[host.name for host in hosts])
@@ -166,18 +166,18 @@ async def test_a_busy_key_keeps_a_small_record_and_reads_nothing_for_a_new_id(wo
     (host,) = await cluster(world, store=store)
     counts = await host.run(add_all, range(1000))
     assert len(store.rows["counter", Key("ann").row()][1]) < 8000
-    assert len(await page_rows(host)) == 1000 // replies.MAX_SETTLED
+    assert len(await segment_rows(host)) == 1000 // replies.MAX_SETTLED
 
     await host.run(host.node.entities.restart, Counter, "ann")
     reads, read = [], store.read
 
     async def counted(kind, key):
-        reads.extend([key] if pages.is_page(key) else [])
+        reads.extend([key] if segments.is_segment(key) else [])
         return await read(kind, key)
 
     store.read = counted
     await host.run(add_all, range(1000, 1200))
-    assert len(reads) == 4  # Fifteen pages have four indexes.
+    assert len(reads) == 4  # Fifteen segments have four indexes.
     assert await host.run(add_all, range(0, 1000, 50)) == counts[::50]
     with pytest.raises(Refused, match="other arguments"):
         await host.run(add, 1, amount=2)
@@ -196,7 +196,7 @@ async def test_the_work_for_a_call_does_not_grow_with_the_ids_of_its_key(world):
 
 @pytest.mark.slow
 @story
-async def test_a_retry_just_before_the_expiry_keeps_the_reply_for_its_own_retries(world, small_pages):
+async def test_a_retry_just_before_the_expiry_keeps_the_reply_for_its_own_retries(world, small_segments):
     (host,) = await cluster(world)
     await host.run(add_all, range(5))
     host.jump_clock(24 * HOUR - 30)
@@ -217,7 +217,7 @@ async def test_large_replies_push_no_id_out(world, padding, options):
 @pytest.mark.slow
 @either_store
 @story
-async def test_ids_expire_after_a_day_and_leave_no_row(world, make_store, small_pages):
+async def test_ids_expire_after_a_day_and_leave_no_row(world, make_store, small_segments):
     (host,) = await cluster(world, store=make_store())
 
     async def echo_all(request_ids, value):
@@ -232,7 +232,7 @@ async def test_ids_expire_after_a_day_and_leave_no_row(world, make_store, small_
     assert await host.run(add_all, [1, 10]) == [21, 11]
     host.jump_clock(26 * HOUR)
     await asyncio.sleep(700)
-    assert await page_rows(host) == []
+    assert await segment_rows(host) == []
     assert await host.run(store_of(host, Counter).read, "counter", Key("bob").row()) is None
     assert await host.run(add, 10) == 22 and not (await record_of(host, Counter, "ann")).chains
 
@@ -240,20 +240,20 @@ async def test_ids_expire_after_a_day_and_leave_no_row(world, make_store, small_
 @pytest.mark.slow
 @either_store
 @story
-async def test_a_deletion_takes_the_pages_of_its_key_only(world, make_store, small_pages):
+async def test_a_deletion_takes_the_segments_of_its_key_only(world, make_store, small_segments):
     host, *_ = await cluster(world, 3, make_store())
     await host.run(add_all, range(20), "bob")
-    of_bob = await page_rows(host)
+    of_bob = await segment_rows(host)
     await host.run(add_all, range(20))
     await host.run(host.node.entities.delete, Counter, "ann")
-    assert await page_rows(host) == of_bob
+    assert await segment_rows(host) == of_bob
     assert await host.run(add, 3) == 1 and await host.run(add, 3, "bob") == 4
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rounds", [1, 2], ids=["a backup", "a backup of a restored key"])
 @story
-async def test_an_old_backup_restores_the_ids_for_another_day(world, small_pages, tmp_path, rounds):
+async def test_an_old_backup_restores_the_ids_for_another_day(world, small_segments, tmp_path, rounds):
     (host,) = await cluster(world)
     await host.run(add_all, ["expired", *range(-9, 0)], amount=0)
     host.jump_clock(12 * HOUR)
@@ -275,12 +275,12 @@ async def test_an_old_backup_restores_the_ids_for_another_day(world, small_pages
     assert await host.run(add, "expired") == len(counts) + 1
     host.jump_clock(27 * HOUR)
     await asyncio.sleep(60)
-    assert await page_rows(host) == []
+    assert await segment_rows(host) == []
 
 
 @pytest.mark.slow
 @story
-async def test_a_restore_keeps_the_later_ids_of_a_key_whose_state_it_leaves(world, small_pages, tmp_path):
+async def test_a_restore_keeps_the_later_ids_of_a_key_whose_state_it_leaves(world, small_segments, tmp_path):
     (host,) = await cluster(world)
     counts = await host.run(add_all, range(10))
     await host.run(host.node.entities.backup, Counter, tmp_path / "backup")
@@ -297,7 +297,7 @@ async def test_a_restore_keeps_the_later_ids_of_a_key_whose_state_it_leaves(worl
 
 @pytest.mark.slow
 @story
-async def test_a_backup_of_a_busy_key_has_the_id_of_each_effect_in_it(world, small_pages, tmp_path):
+async def test_a_backup_of_a_busy_key_has_the_id_of_each_effect_in_it(world, small_segments, tmp_path):
     host, *_ = await cluster(world, 3)
     adding = host.run(add_all, range(60))
     for number in range(3):
@@ -312,11 +312,11 @@ async def test_a_backup_of_a_busy_key_has_the_id_of_each_effect_in_it(world, sma
 
 @pytest.mark.slow
 @story
-async def test_a_lost_page_is_an_error_until_it_would_have_expired(world, small_pages, tmp_path):
+async def test_a_lost_segment_is_an_error_until_it_would_have_expired(world, small_segments, tmp_path):
     store = Database()
     (host,) = await cluster(world, store=store)
     await host.run(add_all, range(10))
-    for row in await page_rows(host):
+    for row in await segment_rows(host):
         del store.rows["counter", row]
     await host.run(host.node.entities.restart, Counter, "ann")
     with pytest.raises(StateUnavailable, match="can't tell whether this request_id has run"):
