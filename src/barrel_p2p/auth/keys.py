@@ -337,7 +337,7 @@ class TrustStore:
         self._unflushed.close()
 
     def used(self, name: Atom) -> None:
-        """Note that the node ``name`` is here, so that its pin stays. A derived key needs no pin any more."""
+        """Record that the node ``name`` is here, so that its pin stays. A derived key needs no pin any more."""
         with self._lock:
             if name in self._pins and self._is_derived(name, self._pins[name]):
                 self.unpin(name)

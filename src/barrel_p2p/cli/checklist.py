@@ -25,14 +25,14 @@ class Checklist:
         self._good, self._bad = _marks()
         self._colours = sys.stdout.isatty() and "NO_COLOR" not in os.environ
 
-    def passed(self, step: str, text: str, notes: Iterable[str] = ()) -> None:
-        self._entry(self._good, _GREEN, step, text, notes)
+    def passed(self, step: str, text: str, remarks: Iterable[str] = ()) -> None:
+        self._entry(self._good, _GREEN, step, text, remarks)
 
     def skipped(self, step: str, text: str) -> None:
         self._entry("-", _GREY, step, text, ())
 
-    def failed(self, step: str, text: str, advice: Advice, notes: Iterable[str] = ()) -> None:
-        self._entry(self._bad, _RED, step, text, notes)
+    def failed(self, step: str, text: str, advice: Advice, remarks: Iterable[str] = ()) -> None:
+        self._entry(self._bad, _RED, step, text, remarks)
         self._paragraph(f"whose fault: {advice.whose}", hanging=13)
         self._paragraph(f"what to do:  {advice.what}", hanging=13)
         for command in advice.commands:
@@ -43,14 +43,14 @@ class Checklist:
             print(f"\nnot reached: {', '.join(self._open)}")
         sys.stdout.flush()
 
-    def _entry(self, mark: str, colour: str, step: str, text: str, notes: Iterable[str]) -> None:
+    def _entry(self, mark: str, colour: str, step: str, text: str, remarks: Iterable[str]) -> None:
         if step in self._open:
             self._open.remove(step)
         shown = f"{colour}{mark}{_PLAIN}" if self._colours else mark
         with terminal.escape_sequences():
             self._paragraph(text, first=f"{shown} {step:<{len(self._indent) - 2}}")
-        for note in notes:
-            self._paragraph(note, hanging=2)
+        for remark in remarks:
+            self._paragraph(remark, hanging=2)
 
     def _paragraph(self, text: str, *, first: str = "", hanging: int = 0) -> None:
         """Print ``text`` to the right of the steps. ``first`` stands to the left of its first line."""

@@ -136,26 +136,26 @@ class Examination:
 
     async def _no_transport(self, error: NotConnected, *, last: bool) -> None:
         host, port = self.address
-        notes = []
+        remarks = []
         stated = self.client.stated
         if stated is not None and self.client.has_guessed:
-            notes.append(f"The port {port} is a guess, because {stated.place} has told none. Check both names.")
+            remarks.append(f"The port {port} is a guess, because {stated.place} has told none. Check both names.")
         elif stated is not None and self.address in stated.addresses:
-            notes.append("The node has stated this port. If it has the option advertise_port, check that.")
+            remarks.append("The node has stated this port. If it has the option advertise_port, check that.")
         elif self.client.has_guessed:
-            notes.append(
+            remarks.append(
                 f"The port {port} is a guess: no place of discovery lists {self.target}, only its address is known. "
                 "Add --via with a member of its cluster. Or run this command in the directory where the node was "
                 "started, or add --discovery-dir or --peers."
             )
         if not last:
-            notes.append("The next address is tried.")
+            remarks.append("The next address is tried.")
         elif await self._is_in_epmd(host):
-            notes.append(
+            remarks.append(
                 f"epmd at {host} knows {self.target}. If it is a stock Erlang node, which speaks TCP, "
                 "add --proto-dist inet_tcp."
             )
-        self.list.failed("transport", str(error), self._advice(error.reason, code=error.code), notes)
+        self.list.failed("transport", str(error), self._advice(error.reason, code=error.code), remarks)
 
     async def _is_in_epmd(self, host: str) -> bool:
         try:
@@ -175,10 +175,10 @@ class Examination:
         self._transport_passed()
         if advice.step in ("clock", "name") and "presented" not in error.details:
             self.list.skipped("key", "the exchange ended before this step")
-        notes = [
+        remarks = [
             f"{word:<10} {fingerprint(key)}" for word in ("pinned", "presented") if (key := error.details.get(word))
         ]
-        self.list.failed(advice.step, with_commands(str(error)), advice, notes)
+        self.list.failed(advice.step, with_commands(str(error)), advice, remarks)
 
     def _refused_handshake(self, error: HandshakeError) -> None:
         details = error.details
@@ -193,8 +193,8 @@ class Examination:
             self.list.passed("flags", "all required flags")
         if advice.step == "release":
             self.list.passed("cookie", "the same on both sides")
-        notes = [f"missing    {flag}" for flag in details.get("missing_flags", ())]
-        self.list.failed(advice.step, str(error), advice, notes)
+        remarks = [f"missing    {flag}" for flag in details.get("missing_flags", ())]
+        self.list.failed(advice.step, str(error), advice, remarks)
 
     def _connected(self, info: PeerInfo) -> None:
         self._transport_passed()
@@ -210,8 +210,8 @@ class Examination:
         options = self.client.options
         is_guarded = options.derives_keys and self.node.keys.trust_mode == "strict"
         public = options.dialling_cookie == DEFAULT_COOKIE and not is_guarded
-        notes = ["It is the public default. Set your own cookie on all nodes."] if public else []
-        self.list.passed("cookie", "the same on both sides", notes)
+        remarks = ["It is the public default. Set your own cookie on all nodes."] if public else []
+        self.list.passed("cookie", "the same on both sides", remarks)
 
     def _key_passed(self, key: bytes | None, first_contact: bool, *, stored: bool) -> None:
         if key is None:
@@ -219,8 +219,8 @@ class Examination:
         elif first_contact and not stored:
             self.list.passed("key", f"{fingerprint(key)}, not seen before, not pinned because the connection failed")
         elif first_contact:
-            notes = ["Compare it with what the node printed at start-up, or `barrel keys show --data-dir ...` there."]
-            self.list.passed("key", f"{fingerprint(key)}, first seen and pinned now", notes)
+            remarks = ["Compare it with what the node printed at start-up, or `barrel keys show --data-dir ...` there."]
+            self.list.passed("key", f"{fingerprint(key)}, first seen and pinned now", remarks)
         elif self.node.keys.pins.get(self.target, key) != key:
             self.list.passed("key", f"{fingerprint(key)}, as in its directory")
         else:
@@ -305,15 +305,15 @@ class TcpExamination(Examination):
                 return [(host, known[alive])]
             others = [f"{name}, on port {port}" for name, port in sorted(known.items()) if name != ours]
             more = [f"and {len(others) - MAX_NAMES} more"] if len(others) > MAX_NAMES else []
-            notes = [f"it knows   {line}" for line in others[:MAX_NAMES]] + more or ["it knows   nobody"]
-            self.list.failed("epmd", f"{host}:{epmd.port} does not know {alive}", self._advice("not_in_epmd"), notes)
+            remarks = [f"it knows   {line}" for line in others[:MAX_NAMES]] + more or ["it knows   nobody"]
+            self.list.failed("epmd", f"{host}:{epmd.port} does not know {alive}", self._advice("not_in_epmd"), remarks)
             return []
         self.list.failed("epmd", text, self._advice("no_epmd_there"))
         return []
 
     async def _no_transport(self, error: NotConnected, *, last: bool) -> None:
-        notes = [] if last else ["The next address is tried."]
-        self.list.failed("transport", str(error), self._advice(error.reason), notes)
+        remarks = [] if last else ["The next address is tried."]
+        self.list.failed("transport", str(error), self._advice(error.reason), remarks)
 
     def _advice(self, reason: str, **details: Any) -> Advice:
         carrier = self.client.options.proto_dist

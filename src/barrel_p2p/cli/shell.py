@@ -88,7 +88,7 @@ class Member:
             current.set(self._process)
             return await work
 
-        # Ctrl-C is only noted, because a KeyboardInterrupt within the code of a future can break its lock.
+        # Ctrl-C is only recorded, because a KeyboardInterrupt within the code of a future can break its lock.
         signals: list[int] = []
         former = signal.signal(signal.SIGINT, lambda number, _: signals.append(number))
         try:

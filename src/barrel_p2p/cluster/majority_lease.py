@@ -42,7 +42,7 @@ class MajorityLease:
         self.until = self._end()
 
     def ask(self, question: int, now: float, *, remember: int) -> None:
-        """Note a question. Only answers to the latest ``remember`` questions count."""
+        """Record a question. Only answers to the latest ``remember`` questions count."""
         put_newest(self._questions, question, now, remember)
 
     def has_asked(self, question: int) -> bool:

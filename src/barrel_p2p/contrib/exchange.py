@@ -119,7 +119,7 @@ class Exchange:
             if lost := sum([not (heir and await self._ask(heir, "put", channel, each)) for each in messages]):
                 log.warning("%d messages for the channel %s are lost: no other process can take them", lost, channel)
 
-    def note_reader(self, channel: str) -> None:
+    def record_reader(self, channel: str) -> None:
         if channel not in self._reading:
             self.node.groups.join((self._prefix, "reads", channel), self._pid, scope=SCOPE)
         self._reading[channel] = time.monotonic()

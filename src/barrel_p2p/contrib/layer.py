@@ -82,7 +82,7 @@ class Layer:
         exchange = await self._exchange()
         if token_in(channel) or exchange.has_left:
             return await exchange.inboxes.get(channel)
-        exchange.loop.call_soon_threadsafe(exchange.note_reader, channel)
+        exchange.loop.call_soon_threadsafe(exchange.record_reader, channel)
         try:
             return await exchange.inboxes.get(channel)
         except asyncio.CancelledError:

@@ -114,9 +114,9 @@ class Sharing:
             if change.name in self.copies:
                 self._holder_changed(change.name, change.node)
                 if change.node != self._node:
-                    self._note_last_holder(change.name)
+                    self._record_last_holder(change.name)
 
-    def _note_last_holder(self, name: Name) -> None:
+    def _record_last_holder(self, name: Name) -> None:
         """A state ends with its last copy. If the others have ended in order, the writes so far weren't in vain."""
         if not (self.holders.of(name) or self.holders.lost(name)):
             self.copies[name].replica.machine.has_unshared_writes = False

@@ -49,7 +49,7 @@ class UserReplicas:
             self._open[name] = opened
             self._copies.open(number, opened._as_copy())
             opened._inherit(undelivered)
-        self._installers.note(name)
+        self._installers.remember(name)
         return self._open[name]
 
     def _close(self, name: Atom) -> None:
@@ -114,7 +114,7 @@ class Replica(Generic[StateT]):
             raise ConfigError(f"the replica {self.name} is closed")
         self._context.runtime.warn_if_stopped("writes to its replicas reach nobody")
         self._replica.write(operation)
-        self._replica.machine.note_write()
+        self._replica.machine.record_write()
 
     @property
     def refused(self) -> dict[str, int]:
@@ -138,7 +138,7 @@ class Replica(Generic[StateT]):
         """Take over the undelivered writes of an earlier opening."""
         for delta in deltas:
             self._replica.learn(delta)
-            self._replica.machine.note_write()
+            self._replica.machine.record_write()
 
     def _continue_with(self, state: StateT, notify: Notify | None, anti_entropy_ms: int) -> None:
         """Merge the present state into a new one, because no other node may have its writes yet."""

@@ -94,7 +94,7 @@ class Checkpoints:
                 _, frames, _ = connection.execute("PRAGMA wal_checkpoint(PASSIVE)")[0]
                 if Path(f"{path}-wal").stat().st_size <= LOG_BYTES or self._empty(connection, path, frames):
                     self._held.discard(path)
-                    file.note_emptied_log()
+                    file.record_emptied_log()
                 else:
                     self._retry_later(path)
         except (SqlError, OSError) as error:

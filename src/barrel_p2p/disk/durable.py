@@ -97,7 +97,7 @@ class DurableFile:
                     self._unflushed[values[0] if values else None] = statement.sql, values
 
     def suspect(self, error: SqlError) -> None:
-        """Take note of an error of any connection to the file."""
+        """Record an error of any connection to the file."""
         if error.code == Code.IOERR:
             self.is_in_doubt = True
 
@@ -132,9 +132,9 @@ class DurableFile:
                 self._fail(error)
                 raise
 
-    def note_emptied_log(self) -> None:
+    def record_emptied_log(self) -> None:
         with self._flushing:
-            self._files.note_emptied_log()
+            self._files.record_emptied_log()
 
     @contextlib.contextmanager
     def checkpointing(self) -> Iterator[None]:

@@ -379,7 +379,7 @@ class Store:
         found = self._database.execute("SELECT CAST(data AS BLOB) FROM notes WHERE name = ?", name)
         return found[0][0] if found else None
 
-    def note_names(self, prefix: str) -> list[str]:
+    def record_names(self, prefix: str) -> list[str]:
         """Return the names of the notes that begin with ``prefix``."""
         rows = self._database.execute("SELECT CAST(name AS BLOB) FROM notes WHERE name >= ?", prefix)
         names = [name.decode(errors="replace") for (name,) in rows]  # A damaged file may have any bytes.
@@ -458,7 +458,7 @@ class Store:
     # --- life ---------------------------------------------------------------------------------------------------------
 
     def _mark_open(self, boot: bytes) -> None:
-        """Note that a power failure can undo writes from now on. The note itself must survive a power failure."""
+        """Record that a power failure can undo writes from now on. The note itself must survive a power failure."""
         self._database.execute("PRAGMA synchronous = FULL")
         self._database.run([BEGIN, set_note("clean", b"0"), set_note("boot", boot), COMMIT])
         self._file.configure("synchronous", "NORMAL")

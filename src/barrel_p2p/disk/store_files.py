@@ -54,7 +54,7 @@ class StoreFiles(Protocol):
     def flush_log(self) -> None:
         """Wait until the commits so far are on the disk."""
 
-    def note_emptied_log(self) -> None:
+    def record_emptied_log(self) -> None:
         """A checkpoint may have truncated the log."""
 
     def check(self) -> None:
@@ -117,7 +117,7 @@ class LocalFiles:
             self._flush(self._log)
             self._flushed_bytes = size
 
-    def note_emptied_log(self) -> None:
+    def record_emptied_log(self) -> None:
         self._flushed_bytes = min(self._flushed_bytes, self._held_log_bytes())
 
     def _held_log_bytes(self) -> int:

@@ -213,7 +213,7 @@ class Channel:
         else:
             queued = self.connection.send(control, message)
         self.sent_messages += 1
-        return 0 if queued is None else self._note(sender, control, queued, message)
+        return 0 if queued is None else self._record(sender, control, queued, message)
 
     def put_system(self, control: Control, message: Any, urgency: Urgency) -> int:
         """Queue a message of the library. Signals of processes may pass it."""
@@ -223,15 +223,15 @@ class Channel:
             self.connection.send_urgent(control, message)
             queued = 0
         else:
-            queued = self._note(None, None, self.connection.send(control, message))
+            queued = self._record(None, None, self.connection.send(control, message))
         self.sent_messages += 1
         self.system_messages += 1
         self.sent_system_messages += 1
         self._sent_before_signals = self.sent_messages
         return queued
 
-    def _note(self, sender: Process | None, control: Control | None, queued: int, message: Any = None) -> int:
-        """Note a message of the main lane. Return ``queued``, a result of ``Connection.send``, less ``WAS_LONG``."""
+    def _record(self, sender: Process | None, control: Control | None, queued: int, message: Any = None) -> int:
+        """Record a message of the main lane. Return ``queued``, a result of ``Connection.send``, less ``WAS_LONG``."""
         if queued >= WAS_LONG or self.passing is not None:
             _, before_long, end = self.connection.progress()
             if self.passing is None:
@@ -246,7 +246,7 @@ class Channel:
         """Handle a long message, a queue above the high-water mark, or a receiver that may be full."""
         if self._backpressure is not None:
             self._backpressure.suspend_sender(sender, control, message)
-        if (queued := self._note(sender, control, queued, message)) > self._busy_above:
+        if (queued := self._record(sender, control, queued, message)) > self._busy_above:
             self._busy(sender, queued, control, message)
 
     def pass_on(self) -> None:
@@ -314,11 +314,11 @@ class Channel:
         end = self.connection.written if is_signal_last else self._signals_end
         return self.connection.taken < end
 
-    def note_system_traffic(self) -> None:
+    def record_system_traffic(self) -> None:
         """A reply has arrived for a service and not for a process, so the channel may still be idle."""
         self.system_messages += 1
 
-    def note_user_traffic(self) -> None:
+    def record_user_traffic(self) -> None:
         """The last message to a service has carried messages of users, so the channel isn't idle."""
         self.system_messages -= 1
 

@@ -64,9 +64,9 @@ class LimitedChannel(Channel):
             return 0
         queued = self.connection.send(*offered)
         self.sent_messages += 1
-        return self._note(sender, control, queued)
+        return self._record(sender, control, queued)
 
-    def _note(self, sender: Process | None, control: Control | None, queued: int, message: Any = None) -> int:
+    def _record(self, sender: Process | None, control: Control | None, queued: int, message: Any = None) -> int:
         return queued & PRESSURE_MASK
 
     def _with_binaries(self, message: Any) -> Any:

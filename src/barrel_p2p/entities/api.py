@@ -138,7 +138,7 @@ class Entities:
             self._service.replace_server(kind, server, options)
         else:
             self._service.host(kind, server, options)
-        self._installers.note(kind)
+        self._installers.remember(kind)
 
     def export(self, kind: Kind) -> None:
         """Let Erlang and Elixir call the entities of a kind through this node, which need not host them.

@@ -197,7 +197,7 @@ class EntitiesService(PeerListener, NodeService):
             self._update_settings(kind)
         self._hosts_changed()
         for name in self._registry.internal_names(STATES):
-            self._note_holders(name)
+            self._record_holders(name)
 
     def _update_settings(self, kind: str) -> None:
         self._registry.update(host_service(kind), self._settings(kind))
@@ -327,11 +327,11 @@ class EntitiesService(PeerListener, NodeService):
     def _services_changed(self, changes: Sequence[ServiceChange]) -> None:
         for name in dict.fromkeys(change.name for change in changes if isinstance(change.name, Atom)):
             if name.startswith(STATES):
-                self._note_holders(name)
+                self._record_holders(name)
 
-    def _note_holders(self, name: Atom) -> None:
+    def _record_holders(self, name: Atom) -> None:
         holders = [service.node for service in self._registry.lookup(name) if not self.table.is_foreign(service)]
-        self._stores.note_holders(name.removeprefix(STATES), holders)
+        self._stores.record_holders(name.removeprefix(STATES), holders)
         self.unhosted.hosts_changed()
 
     # --- messages -----------------------------------------------------------------------------------------------------

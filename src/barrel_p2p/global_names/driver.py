@@ -104,7 +104,7 @@ class GlobalNameServer(GenServer):
 
 
 def _admit(source: Atom, message: Any) -> Any:
-    """Note who sent a message, because most messages name a node that they speak for."""
+    """Record who sent a message, because most messages name a node that they speak for."""
     match own_answers.admit(source, message):
         case (Atom() as kind, what) if kind == GEN_CAST:
             return events.CastIn(source, what)

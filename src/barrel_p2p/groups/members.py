@@ -70,7 +70,7 @@ class Members:
         return [group.name for key, group in self._groups.copy().items() if key[0] == scope]
 
     def update(self, source: int, told: Iterable[tuple[Name, int]]) -> list[Change]:
-        """Note how often processes are in groups, as one source says. Return the changes in order."""
+        """Record how often processes are in groups, as one source says. Return the changes in order."""
         changes: list[Change] = []
         last: tuple[GroupKey, bool] | None = None
         for (scope, name, pid), times in told:

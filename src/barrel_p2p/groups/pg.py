@@ -155,7 +155,7 @@ class Pg(TableMachine[Event, Action]):
                 self._change(peer, steps)
 
     def _meet(self, scope: Pid) -> _Peer:
-        """Note a scope process. It takes the place of an earlier one of its node."""
+        """Record a scope process. It takes the place of an earlier one of its node."""
         earlier = self._peers.get(scope.node)
         if earlier is not None:
             self._out.append(Unwatch(earlier.scope))
@@ -227,7 +227,7 @@ class Pg(TableMachine[Event, Action]):
         return None
 
     def _set(self, peer: _Peer, key: Hashable, name: Any, pid: Pid, times: int) -> bool:
-        """Note how often a process is in a group. Return whether that is news."""
+        """Record how often a process is in a group. Return whether that is news."""
         group = peer.groups.get(key)
         old = 0 if group is None else group.times[pid]
         if times > MAX_TIMES:

@@ -324,7 +324,7 @@ class MapFile:
         else:
             self._background.wake()
 
-    def note_caught_up(self) -> None:
+    def record_caught_up(self) -> None:
         if self.is_behind:
             self.is_behind = False
             self._is_vector_due = True

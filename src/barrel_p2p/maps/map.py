@@ -231,7 +231,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         return False
 
     def _check_miss(self, key: object, is_read: bool = True) -> None:
-        """Note a missed read, and refuse a key whose twin is here.
+        """Record a missed read, and refuse a key whose twin is here.
 
         An ``Atom`` equals its text in Python, but is another key here. The index of an ``Atom`` is itself.
         """
@@ -435,7 +435,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         await self._syncing.pull_from_longer_lived(self.name, self._replica, ttl_ms)
         for entry in state.map.removals:
             if entry.stamp == state.cleared_below:
-                self._replica.machine.note_write(entry.stamp)
+                self._replica.machine.record_write(entry.stamp)
                 self._flushing.inherit(entry)
 
     async def _await_clearing(self) -> None:
@@ -469,7 +469,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         if self._file is not None:
             self._file.save(entry)
         change = self._state.map.store(entry)
-        self._replica.machine.note_write(entry.stamp)
+        self._replica.machine.record_write(entry.stamp)
         self._flushing.written.add(entry.digest >> BUCKET_SHIFT)
         if self._is_client:
             self._flushing.confirm_soon()
@@ -605,7 +605,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         self._has_caught_up = True
         self._missed.clear()
         if self._file is not None:
-            self._file.note_caught_up()
+            self._file.record_caught_up()
 
     async def flush(self, timeout: float | None = 10.0) -> None:
         """Wait until another member has each write that this node has made since it opened the map.
@@ -690,7 +690,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         for delta in delta_parts(writes):
             self._replica.learn(delta)
         for entry in writes:
-            self._replica.machine.note_write(entry.stamp)
+            self._replica.machine.record_write(entry.stamp)
             self._flushing.inherit(entry)
         self._replica.joiner.add_entries(writes)
 

@@ -156,11 +156,11 @@ class MapsService(NodeService):
             if self.is_stopped:
                 raise NotConnected(f"{self._context.name} has stopped, so it can't open the map {name}")
             self._opening[name] = self._make(name, options), options
-            self._installers.note(name)
+            self._installers.remember(name)
         elif options not in (known[1], MapOptions()):
             if not (self._installers.has_ended(name) and options.only_replaces_validator_of(known[1])):
                 raise ConfigError(f"the map {name} is open with other options: open it without any, or close it first")
-            self._installers.note(name)
+            self._installers.remember(name)
             return chain(self._remaining_steps(name), self._replace_validator(name, known[1], options))
         return self._remaining_steps(name)
 

@@ -48,7 +48,7 @@ class VectorNotes:
             StoreError: The file can't be read.
         """
         with self._store.database(writes=False):
-            self._day_sums = dict.fromkeys(self._store.note_names(DAY_NOTES))
+            self._day_sums = dict.fromkeys(self._store.record_names(DAY_NOTES))
             try:
                 return self._read_rows()
             except DecodeError as error:

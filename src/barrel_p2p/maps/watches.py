@@ -87,7 +87,7 @@ class MapWatches:
             assert entry is not None
             self._of_keys.wake(entry.index)
             for feed in self._of_all.feeds_of(None):
-                feed.note(entry.index, change)
+                feed.record(entry.index, change)
 
     def end(self) -> None:
         """Call this while the map can still be read."""
@@ -152,7 +152,7 @@ class _ChangeFeed(Feed[MapChange]):
         self._pending: OrderedDict[Hashable, Change] = OrderedDict()  # the latest change of each key
         self._reader_keys: dict[Hashable, Any] = {}  # the keys of those changes that the reader has; see ``_key_for``
 
-    def note(self, index: Hashable, change: Change) -> None:
+    def record(self, index: Hashable, change: Change) -> None:
         if not (change.put or change.removed):
             return
         is_unread = self._initial.pop(index, None) is not None or index in self._pending or index in self._skipped

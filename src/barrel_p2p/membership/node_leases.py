@@ -335,7 +335,7 @@ class NodeLeases(LeaseTable):
         return Applied(changes=changes, refused=refused)
 
     def _introduces(self, node: Atom, heartbeat: Heartbeat, wall_ms: int) -> bool:
-        """Whether the heartbeat of an unknown node counts. An old one is noted."""
+        """Whether the heartbeat of an unknown node counts. An old one is recorded."""
         number, lease_ms, _ = heartbeat
         if number < wall_ms - MAX_AGE_MS:
             return False
@@ -401,7 +401,7 @@ class NodeLeases(LeaseTable):
         return None
 
     def _skips_backlog(self, dead: _Lease, heartbeat: Heartbeat) -> bool:
-        """Whether a new heartbeat of a dead node has run out on its way. Only its number is noted then."""
+        """Whether a new heartbeat of a dead node has run out on its way. Only its number is recorded then."""
         number, lease_ms, creation = heartbeat
         growth_ms = number - dead.number
         if not lease_ms or creation != dead.creation or growth_ms > -dead.left_ms:

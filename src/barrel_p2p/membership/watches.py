@@ -62,7 +62,7 @@ class MemberWatches(NodeService):
 
     def _tell(self, change: MemberChange) -> None:
         for feed in self._watches.feeds_of(None):
-            feed.note(change)
+            feed.record(change)
 
 
 def _run_of(peer: Peer) -> int | None:
@@ -80,9 +80,9 @@ class _MemberFeed(Feed[MemberChange]):
         # An entry stays until the reader takes the change.
         self._pending: OrderedDict[tuple[Atom, Literal["join", "end"]], MemberChange] = OrderedDict()
         for node in members:
-            self.note(MemberChange(node, "joined"))
+            self.record(MemberChange(node, "joined"))
 
-    def note(self, change: MemberChange) -> None:
+    def record(self, change: MemberChange) -> None:
         node = change.node
         if change.status == "joined":
             self._pending[node, "join"] = change

@@ -81,9 +81,9 @@ class Table:
         match entry_key:
             case (str() as tag, term, str() as name) if tag.startswith(ENTITY):
                 with suppress(ValueError):  # Another node has written something that isn't a key.
-                    self._note(tag.removeprefix(ENTITY), Key(term), name, is_live=is_live)
+                    self._record(tag.removeprefix(ENTITY), Key(term), name, is_live=is_live)
 
-    def _note(self, kind: str, key: Key, name: str, *, is_live: bool) -> None:
+    def _record(self, kind: str, key: Key, name: str, *, is_live: bool) -> None:
         keys = self._names.setdefault(kind, {})
         if is_live:
             keys.setdefault(key.id, {})[name] = key

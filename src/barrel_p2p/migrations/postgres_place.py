@@ -3,7 +3,7 @@
 Today the store reads a URL as psql does. For most URLs both are the same place. Otherwise the store first looks at the
 old place, and stays there if it has tables. New tables would say of every key that it has no state.
 
-A host notes in the mark of each kind that the old place had none, and never looks there again.
+A host records in the mark of each kind that the old place had none, and never looks there again.
 """
 
 from __future__ import annotations

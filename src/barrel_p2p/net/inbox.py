@@ -110,7 +110,7 @@ class Scheduler:
 
     def add(self, inbox: Inbox) -> None:
         """Handle what is in the inbox. The first slice comes at once if no other peer sends anything."""
-        self._note(inbox)
+        self._record(inbox)
         if self.quick is inbox:
             self.quick = None
         if not self._queue and self.quick is None and perf_counter() >= self._mixed_until:
@@ -162,10 +162,10 @@ class Scheduler:
 
     def was_quick(self, inbox: Inbox) -> None:
         """An inbox has taken a few messages at once. Not needed if it is ``quick``."""
-        self._note(inbox)
+        self._record(inbox)
         self.quick = inbox
 
-    def _note(self, inbox: Inbox) -> None:
+    def _record(self, inbox: Inbox) -> None:
         if self._queue or self._last is not inbox:
             self._mixed_until = perf_counter() + MIXED
         self._last = inbox

@@ -377,7 +377,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         finally:
             self.tell(TimerFired("contact"))
 
-    def _note_address(self, contact: Atom, address: Address) -> None:
+    def _record_address(self, contact: Atom, address: Address) -> None:
         """Service records name new pods at each deploy. An address that the user has given since then stays."""
         self._addresses[contact] = address
         if contact not in self._found_addresses and len(self._found_addresses) >= MAX_FOUND:
@@ -392,7 +392,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         self._contacted = [name for name in names if name != self._name]
         for contact in contacts:
             if contact.address is not None and contact.name != self._name:
-                self._note_address(contact.name, contact.address)
+                self._record_address(contact.name, contact.address)
         self.tell(events.ContactsFound(names, tuple(contact.name for contact in contacts if contact.rank)))
         for watcher in self._contact_watchers:
             watcher(names)

@@ -158,11 +158,11 @@ class OpenCalls:
             return
         match body:
             case list() if what in (WAITS, BEGUN):
-                note = self._waits if what == WAITS else self._waits_no_longer
+                update = self._waits if what == WAITS else self._waits_no_longer
                 for ref in body:
                     slow = self._slow.get(ref) if type(ref) is Reference else None
                     if slow is not None and slow.instance.pid == instance:
-                        note(ref, slow)
+                        update(ref, slow)
             case Atom() if what == FREE:
                 self._move_to(instance, body)
             case Reference() if what == LACKS:

@@ -24,7 +24,7 @@ def call_reference(from_: Any, address: Any) -> Reference | None:
     return ref if type(ref) is Reference else None
 
 
-def note_call(runtime: Runtime, from_: Any, address: Any) -> None:
+def record_call(runtime: Runtime, from_: Any, address: Any) -> None:
     """Mark the monitor of a call from another node, so that ``finish_calls`` recognizes it."""
     peer = runtime.peers.get(from_[0].node)
     if peer is not None:
@@ -60,7 +60,7 @@ def accepted_calls(runtime: Runtime) -> list[Monitor]:
         for message in process.mailbox if process is not None else ():
             match message:
                 case (Atom() as kind, (Pid(), _) as from_, _) if kind == GEN_CALL:
-                    note_call(runtime, from_, reply_address(*from_))
+                    record_call(runtime, from_, reply_address(*from_))
     return [monitor for monitor in watched if monitor.is_call or monitor.ref.node != monitor.watcher.node]
 
 

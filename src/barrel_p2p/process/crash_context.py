@@ -11,7 +11,7 @@ from typing import Final
 _crashed_in: Final[ContextVar[Context | None]] = ContextVar("barrel_p2p_crashed_in", default=None)
 
 
-def note_crash(variables: Context) -> None:
+def record_crash(variables: Context) -> None:
     """The exception that the current task passes on was raised with these variables."""
     innermost = variables.get(_crashed_in)
     _crashed_in.set(variables if innermost is None else innermost)

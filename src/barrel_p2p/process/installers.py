@@ -25,7 +25,7 @@ class Installers:
     def __init__(self) -> None:
         self._processes: dict[Hashable, tuple[Runtime, Pid]] = {}  # A ``Process`` would keep its exit reason alive.
 
-    def note(self, key: Hashable) -> None:
+    def remember(self, key: Hashable) -> None:
         """The calling code has installed a function. Outside a process, it has done so for good."""
         process = current.get()
         if process is None:
@@ -43,7 +43,7 @@ class Installers:
         return not runtime.runs(pid)
 
 
-def note_export(what: object) -> None:
+def record_export(what: object) -> None:
     """The calling code has exported a function or a module."""
     process = current.get()
     if process is not None:

@@ -168,7 +168,7 @@ class Listener:
         if get_ident() != runtime.thread:
             runtime_of(runtime)  # raises
         if self._is_in_generator:
-            self._note_reader()
+            self._record_reader()
         if owner is not None and owner.gates and owner.task is asyncio.current_task():
             await owner.wait_for_gates()  # A loop that passes its messages on gets backpressure, as in ``receive``.
         if runtime.now() >= process.slice_end:
@@ -192,7 +192,7 @@ class Listener:
         if self.process.status == RUNNING:  # Else the end of the block must still raise ``Exit``.
             _end(self.process)
 
-    def _note_reader(self) -> None:
+    def _record_reader(self) -> None:
         task = asyncio.current_task(self._runtime.loop)
         self._reader = None if task is None else weakref.ref(task)  # It may hold an error, whose traceback leads here.
 

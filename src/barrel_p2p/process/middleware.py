@@ -12,7 +12,7 @@ from typing import Any, Literal
 from msgspec import Struct
 
 from barrel_p2p.errors import Refused
-from barrel_p2p.process.crash_context import forget_crash, note_crash
+from barrel_p2p.process.crash_context import forget_crash, record_crash
 from barrel_p2p.process.current import current
 from barrel_p2p.process.lineage import Lineage, own_lineage
 from barrel_p2p.process.reasons import ungrouped
@@ -119,7 +119,7 @@ async def run_within(
     try:
         result = await run_within(inner, call, handler, *arguments)
     except BaseException as error:
-        _note(error)
+        _add_note(error)
         await _exit(manager, error)
         raise
     await _exit(manager, None)
@@ -150,14 +150,14 @@ async def _exit(
         else:
             manager.__exit__(*info)
     except BaseException as replacement:
-        _note(replacement)
+        _add_note(replacement)
         raise
     finally:
         del error, info  # The traceback may hold this frame.
 
 
-def _note(error: BaseException) -> None:
+def _add_note(error: BaseException) -> None:
     if isinstance(ungrouped(error), Refused):
         forget_crash()
     else:
-        note_crash(copy_context())
+        record_crash(copy_context())

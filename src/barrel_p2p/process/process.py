@@ -130,7 +130,7 @@ class Process(StepRunner):
         """The length of the mailbox, as its bound and the metrics count it."""
         return len(self.mailbox) + self.held
 
-    def note_timer(self, message: Any) -> None:
+    def record_timer(self, message: Any) -> None:
         """A timer sends this message next. A server may have to recognize it behind deferred calls."""
         if self.timer_mail is None or not self.queued:
             return

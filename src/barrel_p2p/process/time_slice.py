@@ -102,9 +102,9 @@ class TimeSlice:
         self._end = self._now() + self._seconds
         self._has_turned = False
         self._tasks = 0
-        self.after_step(self._note_turn)
+        self.after_step(self._record_turn)
 
-    def _note_turn(self) -> None:
+    def _record_turn(self) -> None:
         self._has_turned = True
         self._task = None
 

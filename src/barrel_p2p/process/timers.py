@@ -61,7 +61,7 @@ class Timer:
         self._forget()
         receiver = self._local_receiver(to)
         if receiver is not None:
-            receiver.note_timer(self.message)
+            receiver.record_timer(self.message)
         with suppress(NoProc):  # a name that is gone is ignored like a dead pid
             self._runtime.send(None, to, self.message)
 

@@ -21,7 +21,7 @@ RECENT_TICKS: Final = 4  # for which every message is kept: many times what an i
 KEPT_TICKS: Final = 60  # for which the latest ``KEPT_BYTES`` are kept: as long as broadcasts wait for a node
 KEPT_BYTES: Final = 4 << 20
 HELD_BYTES: Final = 400  # of the Python objects of a chunk
-MAX_MARKS: Final = 4096  # topics of which the last forgotten message is noted
+MAX_MARKS: Final = 4096  # topics of which the last forgotten message is recorded
 MARK_S: Final = 300.0  # for which a new subscriber is told of it, which may cost a connection
 MAX_MARKED_TOPIC: Final = 1024  # bytes
 

@@ -300,7 +300,7 @@ class Interests(TableMachine[Event, Action]):
                 self._judge(interest)
 
     def _judge(self, interest: Interest) -> None:
-        """Note whether the node of an interest is present, and report both."""
+        """Record whether the node of an interest is present, and report both."""
         run, was_mixed = interest.run, self.mixed
         present = self._is_present(run)
         self._borders.pop(run, None)

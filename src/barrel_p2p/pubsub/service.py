@@ -267,7 +267,7 @@ class PubSubService(PeerDriver, NodeService):
         if channel is not None:
             if frame.publisher != (peer, channel.creation):
                 raise wire.Malformed("claimed publisher is not the peer")
-            channel.note_user_traffic()
+            channel.record_user_traffic()
         self._receiver.came_by(frame.publisher[0], peer)
         if frame.to:
             self._receiver.tell(Arrived(frame, self._interests.needed, epoch_ms(self._kernel)))

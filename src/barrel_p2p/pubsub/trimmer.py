@@ -26,7 +26,7 @@ class Trimmer:
         self._by_client: dict[Atom, list[object]] = {}  # until the index is built again
 
     def answered(self, reader: Atom, through: Atom, *, is_client: bool) -> None:
-        """Note the peer that brought an acknowledgement of ``reader``."""
+        """Record the peer that brought an acknowledgement of ``reader``."""
         if is_client and through != reader:
             put_newest(self._relays, reader, through, MAX_NODES)
         else:

@@ -299,7 +299,7 @@ class RegistryService(PeerListener, NodeService):
         found = []
         for service in self.state.lookup(name):
             if self.is_outdated(service.pid):
-                self._note_omitted(service)
+                self._record_omitted(service)
             else:
                 found.append(service)
         record = self._withdrawn.get(name_key(name)) if self._withdrawn else None
@@ -311,12 +311,12 @@ class RegistryService(PeerListener, NodeService):
             self.found[name_key(name)] = found
         return found.copy()
 
-    def _note_omitted(self, service: Service) -> None:
+    def _record_omitted(self, service: Service) -> None:
         """The connection may be the outdated one. Whoever has looked must then hear when the service shows."""
         if get_ident() == self._runtime.thread:
             self._omitted[name_key(service.name), service.node] = service
         else:
-            self._runtime.call_from_thread(self._note_omitted, service)
+            self._runtime.call_from_thread(self._record_omitted, service)
             self._runtime.call_from_thread(self._announce_omitted)
 
     def _announce_omitted(self) -> None:
@@ -394,7 +394,7 @@ class RegistryService(PeerListener, NodeService):
         internal = []
         for change in changes:
             if type(change.name) is not str and is_internal(change.name):  # Most names need no call.
-                self._note_internal(change.name)
+                self._record_internal(change.name)
                 internal.append(change)
         of_program = [change for change in changes if not is_internal(change.name)] if internal else changes
         for watcher in self._program_watchers:
@@ -422,7 +422,7 @@ class RegistryService(PeerListener, NodeService):
             if self._watches.by_key:
                 self._watches.wake(key)
 
-    def _note_internal(self, name: Atom) -> None:
+    def _record_internal(self, name: Atom) -> None:
         if self.state.entries.has(name):
             self._internal.add(name)
         else:

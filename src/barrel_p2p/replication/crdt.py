@@ -84,7 +84,7 @@ class Comparable(Protocol):
         ...
 
     def meet(self, node: Atom, wall_ms: int) -> None:
-        """Note that ``node`` is alive and may write."""
+        """Record that ``node`` is alive and may write."""
         ...
 
     def testimony(self, wall_ms: int) -> Any:

@@ -160,9 +160,9 @@ class ExpiringState(MapState):
         hard = super()._hard_horizon(wall_ms)
         return hard if self.ttl_ms is None else min(hard, self.expired_below())
 
-    def _note_overflow(self, latest: int) -> None:
+    def _record_overflow(self, latest: int) -> None:
         if latest >= self.expired_below():  # Otherwise the removed values have expired anyway.
-            super()._note_overflow(latest)
+            super()._record_overflow(latest)
 
 
 def expired_below(wall_ms: int, ttl_ms: int | None) -> int:

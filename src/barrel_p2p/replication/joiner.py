@@ -35,17 +35,17 @@ class _Delta(Struct, eq=False):
 
     Attributes:
         pairs: The entries as terms, by the ``term_key`` of their keys.
-        notes: The parts that aren't entries, such as the reason why services have ended. They apply to all tombstones.
-            None: there is no tombstone, or the map has no notes.
+        extras: The parts that aren't entries, such as the reason why services have ended. They apply to all tombstones.
+            None: there is no tombstone, or the map has no extras.
     """
 
     broadcast: Broadcast
     pairs: dict[Hashable, Pair]
     size: int
-    notes: list[Pair] | None = None
+    extras: list[Pair] | None = None
 
     def __call__(self) -> None:
-        self.broadcast(term_map([*self.pairs.values(), *(self.notes or ())]))
+        self.broadcast(term_map([*self.pairs.values(), *(self.extras or ())]))
 
     def has_room(self, entries: int, size: int) -> bool:
         return len(self.pairs) + entries <= PART_ENTRIES and self.size + size <= PART_BYTES
@@ -55,13 +55,13 @@ class _Delta(Struct, eq=False):
             return False
         if not self.has_room(len(later.pairs), later.size):
             return False
-        return self.notes is None or later.notes is None or canonical(self.notes) == canonical(later.notes)
+        return self.extras is None or later.extras is None or canonical(self.extras) == canonical(later.extras)
 
     def take(self, later: _Delta) -> None:
         self.pairs |= later.pairs
         self.size += later.size
-        if later.notes is not None:
-            self.notes = later.notes
+        if later.extras is not None:
+            self.extras = later.extras
 
 
 class Joiner:
@@ -96,7 +96,7 @@ class Joiner:
     def add_delta(self, delta: Mapping[Any, Any]) -> None:
         """Broadcast a delta that this node has made."""
         pairs: dict[Hashable, Pair] = {}
-        notes: list[Pair] = []
+        extras: list[Pair] = []
         has_tombstone = False
         size = 0
         for key, part in delta.items():
@@ -105,8 +105,8 @@ class Joiner:
                 pairs[term_key(key)] = (key, part)
                 size += ENTRY_BYTES + weigh((key, part[1]))
             else:
-                notes.append((key, part))
-        self._add(_Delta(self._broadcast, pairs, size, notes if has_tombstone else None))
+                extras.append((key, part))
+        self._add(_Delta(self._broadcast, pairs, size, extras if has_tombstone else None))
 
     def _add(self, delta: _Delta) -> None:
         last = self._pacer.last

@@ -437,10 +437,10 @@ class MapState:
         self._collected = max(self._collected, latest)
         if latest > max(before, hard):
             self._overflowed = max(self._overflowed, overflow)
-            self._note_overflow(latest)
+            self._record_overflow(latest)
         return collected
 
-    def _note_overflow(self, latest: int) -> None:
+    def _record_overflow(self, latest: int) -> None:
         """Tombstones up to the stamp ``latest`` were collected early."""
         self._on_overflow()
 

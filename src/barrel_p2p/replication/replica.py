@@ -268,9 +268,9 @@ class Replica(TableMachine[Event, Action]):
     def _on_write_asked(self, event: WriteAsked) -> None:
         self._follow_up(self._state.write(event.operation, self._wall_ms))
         if type(event.operation) is Commit:
-            self.note_write(event.operation.entry.stamp)
+            self.record_write(event.operation.entry.stamp)
 
-    def note_write(self, stamp: int = 0) -> None:
+    def record_write(self, stamp: int = 0) -> None:
         """The user has written. Only maps have stamps. This leads to no action, so it needs no event."""
         self.has_unshared_writes = True
         if self.unconfirmed is None or stamp < self.unconfirmed:

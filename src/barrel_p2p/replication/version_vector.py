@@ -83,7 +83,7 @@ class VersionVector:
         return stamp < hard or since + self._margin <= stamp <= until - self._margin
 
     def meet(self, node: Atom, stamp: int) -> None:
-        """Note that a writer was alive at ``stamp``. That says nothing about its writes."""
+        """Record that a writer was alive at ``stamp``. That says nothing about its writes."""
         if node not in self._spans:
             self.advance(node, *NOTHING)
         if stamp > self._heard[node]:
@@ -92,7 +92,7 @@ class VersionVector:
             self._heard[node] = stamp
 
     def advance(self, node: Atom, since: int, until: int) -> None:
-        """Note that every write of ``node`` stamped from ``since`` to ``until`` has reached the map."""
+        """Record that every write of ``node`` stamped from ``since`` to ``until`` has reached the map."""
         if not self.keeps_spans and (since, until) != NOTHING:
             return self.meet(node, until)
         mine = self._spans.get(node)

@@ -96,7 +96,7 @@ class Deferring:
         self._slow.add(call)
         if call.method not in self._queueing.limits:
             # The loop judges the deadline of such a call when it gets it back, so it must know since when it waits.
-            self._loop._note_deferred(call.message)
+            self._loop._record_deferred(call.message)
 
     def remove(self, call: Call) -> None:
         assert self._slow is not None

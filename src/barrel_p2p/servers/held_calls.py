@@ -19,7 +19,7 @@ from collections.abc import Callable, Collection, Hashable
 from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
-from barrel_p2p.process.accepted_calls import note_call
+from barrel_p2p.process.accepted_calls import record_call
 from barrel_p2p.process.call import reply_address
 from barrel_p2p.servers.call_queue import NO_DEADLINE, Call, Deadline
 from barrel_p2p.servers.callers import alias_of_call, forget_caller, has_left, on_leaving
@@ -72,7 +72,7 @@ class HeldCalls:
         self._places[call.key] = place
         place.add(call)
         from_ = call.message[1]
-        note_call(self._process.runtime, from_, reply_address(*from_))  # A node that stops waits for it.
+        record_call(self._process.runtime, from_, reply_address(*from_))  # A node that stops waits for it.
         if call.method in self._limited and isinstance(call.key, Reference):
             on_leaving(self._process, call.key, partial(self._drop_held, call.key))
 
@@ -101,7 +101,7 @@ class HeldCalls:
     # --- callers who have left ----------------------------------------------------------------------------------------
 
     def drop_if_abandoned(self, call: Call) -> bool:
-        """Check a call that has just left the mailbox, and note its deadline. Return whether it has been dropped.
+        """Check a call that has just left the mailbox, and record its deadline. Return whether it has been dropped.
 
         The loop does both itself for a method without a ``max_concurrency``.
         """

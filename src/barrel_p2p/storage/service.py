@@ -57,10 +57,10 @@ class Stores(NodeService):
             self._databases[named] = PostgresStore(named)
         return self._databases[named]
 
-    def note_holders(self, kind: str, hosts: Collection[str]) -> None:
+    def record_holders(self, kind: str, hosts: Collection[str]) -> None:
         """Remember that these hosts hold saved states of a kind."""
         if not has_ephemeral_name(self._context.name):
-            self.embedded.known.note(kind, [host for host in hosts if not has_ephemeral_name(host)])
+            self.embedded.known.add_hosts(kind, [host for host in hosts if not has_ephemeral_name(host)])
 
     async def write_mark(self, kind: str, mark: Mark) -> None:
         """Wait for the first attempt only, because the host needs no disk for its work."""

@@ -74,7 +74,7 @@ class Ports:
 
     # --- exposed servers --------------------------------------------------------------------------------------------
 
-    def note_refusal(self, offer: Offer, tag: bytes, peer: str) -> None:
+    def record_refusal(self, offer: Offer, tag: bytes, peer: str) -> None:
         allowed = ", ".join(offer.to) or "nobody"
         text = (
             f"{peer} may not use {_shown(tag)}, which is exposed only to {allowed}. Add the node to `to` if it should"

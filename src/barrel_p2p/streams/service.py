@@ -172,7 +172,7 @@ class Streams:
             self._monitors[key] = runtime.watch(acceptor, lambda reason: self._forget(key))
             self._installers.forget(key)
         elif callable(acceptor):
-            self._installers.note(key)
+            self._installers.remember(key)
         else:
             raise TypeError(f"an acceptor is an async function or a pid, not {acceptor!r}")
         self._acceptors[key] = acceptor
@@ -277,7 +277,7 @@ class Streams:
             opened.refuse()
             return
         if isinstance(acceptor, _Exposed) and not acceptor.offer.admits(peer):
-            self._run().ports.note_refusal(acceptor.offer, tag, peer)
+            self._run().ports.record_refusal(acceptor.offer, tag, peer)
             opened.refuse()
             return
         opened.accept(receipts=receipts)

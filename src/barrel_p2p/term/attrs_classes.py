@@ -21,7 +21,7 @@ CACHED_HASH: Final = "_attrs_cached_hash"
 with_caches: Final[dict[str, type]] = {}
 
 
-def note_caches(kind: type, name: str) -> None:
+def record_caches(kind: type, name: str) -> None:
     """Prepare ``former_keys.warn_of_changed_key`` for a class that is being registered."""
     hashing = getattr(kind.__hash__, "__code__", None)
     if cached_properties(kind) or (hashing is not None and CACHED_HASH in hashing.co_names):

@@ -103,7 +103,7 @@ def sendable(name: str, *, dump: Dump | None = None, load: Load | None = None) -
         if issubclass(kind, int):
             integer_names.add(atom.encode())
         if load is None:
-            attrs_classes.note_caches(kind, atom)
+            attrs_classes.record_caches(kind, atom)
         else:
             own_loads[kind] = create
             read[atom] = lambda struct: create(versions.attributes_of(struct))

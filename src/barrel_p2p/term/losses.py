@@ -31,11 +31,11 @@ def check(value: Any) -> bool:
     Raises:
         EncodeError: this value wouldn't.
     """
-    is_noted = isinstance(value, dict) and _note_mapping(type(value))
-    return _is_always_whole(value) and not is_noted
+    is_recorded = isinstance(value, dict) and _record_mapping(type(value))
+    return _is_always_whole(value) and not is_recorded
 
 
-def _note_mapping(kind: type) -> bool:
+def _record_mapping(kind: type) -> bool:
     """The read-only dicts of a map stand for plain ones."""
     writing = stored.writing.get()
     if writing is None or writing.mappings is None or kind in classes.written or hasattr(kind, "shown_as"):

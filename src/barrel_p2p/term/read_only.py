@@ -320,7 +320,7 @@ def _read_only_container(value: Any) -> Any:
     kind = type(value)
     if kind in (tuple, frozenset, TermMap):
         return value
-    _note_container()
+    _record_container()
     if kind is list:
         return own_list(value)
     if kind is dict:
@@ -334,7 +334,7 @@ def _read_only_container(value: Any) -> Any:
 
 def _read_only_collection(value: Any) -> Any:
     kind: Any = type(value)
-    _note_container()
+    _record_container()
     made = kind.__new__(_COLLECTIONS[kind])
     if kind is deque:
         deque.__init__(made, value, value.maxlen)
@@ -355,7 +355,7 @@ def _read_only_object(value: Any, changes: dict[str, Any]) -> Any:
         return value
     made = objects.replacer(kind)(value, changes)
     if made is not value:
-        _note_container()
+        _record_container()
         attributes = dict.__new__(ReadOnlyAttributes)
         dict.update(attributes, made.__dict__)
         attributes.is_cache = _cache_test(kind, tuple(attributes))
@@ -383,7 +383,7 @@ def _rebuilt(value: Any, convert: Callable[[Any], Any]) -> Any:
     return Counter(pairs) if isinstance(value, Counter) else OrderedDict(pairs)
 
 
-def _note_container() -> None:
+def _record_container() -> None:
     if not Made.any_container:
         _teach_yaml()
         Made.any_container = True

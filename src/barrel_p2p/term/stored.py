@@ -117,7 +117,7 @@ class Writing(Struct):
     kept: set[tuple[str, str]] = field(default_factory=set)
 
     def completed(self, struct: dict[Any, Any], value: Any, unknown: unknown_fields.Unknown | None) -> dict[Any, Any]:
-        """Note the struct of an object, and return it with its unknown fields."""
+        """Record the struct of an object, and return it with its unknown fields."""
         self.names.add(name := struct[STRUCT])
         fields = {} if unknown is None else unknown.fields
         if value is self.root:
@@ -173,7 +173,7 @@ def read(
     term, end = _within(state, codec.decode_prefix, data)
     if state.postponed:
         state = Reading(renamed=renamed, reader=reader)
-        _read_notes(codec, data, end, state)
+        _read_trailer(codec, data, end, state)
         term = _within(state, codec.decode_prefix, data)[0]
     for _, error in state.left.values():
         if error is not None:
@@ -242,7 +242,7 @@ def _within(state: Reading, function: Callable[[Any], Any], argument: Any) -> An
         reading.reset(token)
 
 
-def _read_notes(codec: Codec, data: Data, offset: int, state: Reading) -> None:
+def _read_trailer(codec: Codec, data: Data, offset: int, state: Reading) -> None:
     if offset == len(data):
         return
     names, end = codec.decode_prefix(data, offset)
@@ -269,7 +269,7 @@ def rebuild(name: Atom, struct: dict[Any, Any], state: Reading) -> Any:
 
 
 def leave(name: Atom, struct: dict[Any, Any], state: Reading, error: Exception) -> None:
-    """Note why a stored struct can't be rebuilt."""
+    """Record why a stored struct can't be rebuilt."""
     if isinstance(error, Misfit):
         failure = DecodeError(f"can't rebuild a stored {name}: {error}")
     else:

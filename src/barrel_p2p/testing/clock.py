@@ -50,7 +50,7 @@ class Clock:
         """Call ``run(*args)`` in ``ms`` milliseconds."""
         self.at(self.ms + int(ms), run, *args)
 
-    def note_cancelled(self, is_cancelled: Callable[[tuple[Any, ...]], bool]) -> None:
+    def record_cancelled(self, is_cancelled: Callable[[tuple[Any, ...]], bool]) -> None:
         """An event was cancelled. Once there may be as many as others, remove those whose arguments say so."""
         self._cancellations_left -= 1
         if self._cancellations_left:

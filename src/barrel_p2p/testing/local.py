@@ -102,7 +102,7 @@ class LocalCluster:
 
         if not self._options.get("contact_nodes") and await wait_until(know_each_other, POLL_S, SETTLE_S):
             for node in self.nodes:
-                node._service(EntitiesService).table.discovery.note_all_met()
+                node._service(EntitiesService).table.discovery.record_all_met()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None

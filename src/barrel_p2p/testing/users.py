@@ -1,4 +1,4 @@
-"""The program on the real nodes of a scenario. It uses each service through the API, and notes what it may expect."""
+"""The program on the real nodes of a scenario. It uses each service through the API, and records what it may expect."""
 
 from __future__ import annotations
 

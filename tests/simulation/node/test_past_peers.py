@@ -39,7 +39,7 @@ async def test_a_lost_client_costs_no_look_at_the_lost_members(world):
 
     def lose(*names):
         for name in names:
-            connections._note_away(name, "it is gone")
+            connections._record_away(name, "it is gone")
 
     lose(*clients[:-2])
     among_clients = work_of(lambda: lose(clients[-2])).calls

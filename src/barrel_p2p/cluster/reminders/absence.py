@@ -148,7 +148,7 @@ class Absence:
         self._ended = {peer: until for peer, until in self._ended.items() if peer in members}
         if members != self._remembered:
             self._remembered = members
-            self._copy.note_members(members)
+            self._copy.record_members(members)
         if (first := min(self._ended.values(), default=inf)) < inf:
             self._timers.start_at("forget", first + EARLY, self._forget_ended)
 

@@ -1,7 +1,8 @@
 """``attempt()``, and the rules for a reminder whose run has ended with its host. Both kinds of reminders follow them.
 
-A run is noted before it begins. Whoever finds the note of another host counts a *crash*, because an orderly stop
-removes its notes. Nobody knows which of a host's runs has killed it, so all are suspects, and they return apart:
+A host writes a *marker* before a run begins. Whoever finds the marker of another host counts a *crash*, because an
+orderly stop removes its markers. Nobody knows which of a host's runs has killed it, so all are suspects, and they
+return apart:
 
 - Each waits for a random pause, which doubles with its crashes.
 - The more crashes a reminder has seen, the fewer of its like run beside it. Pauses alone wouldn't part long runs.
@@ -70,7 +71,7 @@ async def as_attempt(number: int, handler: Awaitable[Any]) -> Any:
 
 
 def runner_id(context: ServiceContext) -> int:
-    """A number that stands for this run of the node in its notes. It is never 0."""
+    """A number that stands for this run of the node in its markers. It is never 0."""
     return key_hash(term_key((context.name, context.creation))) >> 16 | 1
 
 

@@ -121,7 +121,7 @@ class Copy(NodeService):
                 for entry in entries:
                     self.key_changed(entry.key, True)
         else:
-            self.file.note_members([])
+            self.file.record_members([])
         self.former_members = self._members = self._read_members()
 
     def attach(
@@ -369,10 +369,10 @@ class Copy(NodeService):
 
     # --- the disk -----------------------------------------------------------------------------------------------------
 
-    def note_members(self, members: Sequence[Atom]) -> None:
+    def record_members(self, members: Sequence[Atom]) -> None:
         """Keep the names of the nodes that have other copies, for the next start."""
         was_alone, self._members = not self._members, list(members)
-        self.file.note_members(members)
+        self.file.record_members(members)
         if was_alone and members:
             self.flush_soon()
 

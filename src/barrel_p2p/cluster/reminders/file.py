@@ -58,7 +58,7 @@ class ReminderFile(MapFile):
         self._is_quick = False  # The last flush took less than ``QUICK_S``.
         self.members: list[Atom] | None = None
 
-    def note_members(self, members: Sequence[Atom]) -> None:
+    def record_members(self, members: Sequence[Atom]) -> None:
         """This alone doesn't make the file."""
         self._notes[MEMBERS_NOTE] = msgspec.json.encode([str(member) for member in members])
         if self.is_open:

@@ -6,12 +6,12 @@ are further entries, which are parked, and which no release runs:
 ==========================  ================================================  =======================================
 key                         payload                                           end
 ==========================  ================================================  =======================================
-``{RUNNING, Kind, Runner}`` ``#{Job => {Run, Attempt}}``, a node's notes      soon after its last run, or ``KEEP_MS``
+``{RUNNING, Kind, Runner}`` ``#{Job => {Run, Attempt}}``, a node's markers    soon after its last run, or ``KEEP_MS``
 ``{FAILED, Kind, Job}``     ``{Run, Failures, Crashes, RetryMs}``             the run succeeds, or ``KEEP_MS``
 ==========================  ================================================  =======================================
 
 ``Job`` is the hash of a key, and ``Run`` is a token or a planned time. All runs that begin together share one write of
-the notes. A note may outlive its run: the reminder is gone then, or its count includes that attempt.
+the markers. A marker may outlive its run: the reminder is gone then, or its count includes that attempt.
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ from barrel_p2p.support.tables import remove_inner
 from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.term.keys import key_hash, term_key
 
-KEEP_MS: Final = 86_400_000  # Each failure renews a count, and a node renews its notes at each ``review``.
-TIDY_S: Final = 5.0  # The notes of finished runs stay this long, because the next run rewrites them anyway.
+KEEP_MS: Final = 86_400_000  # Each failure renews a count, and a node renews its markers at each ``review``.
+TIDY_S: Final = 5.0  # The markers of finished runs stay this long, because the next run rewrites them anyway.
 MAX_UNSTORED: Final = 10_000  # The most counts that only this node knows, because the map is full.
 
 
@@ -53,17 +53,17 @@ class Count(Struct, frozen=True):
 
 
 class Ledger:
-    """The counts and notes of all nodes, as this node knows them."""
+    """The counts and markers of all nodes, as this node knows them."""
 
     def __init__(self, copy: Copy, entries: Iterable[Entry]) -> None:
         self._copy = copy
         self._context = copy.context
         self._runner = runner_id(copy.context)
-        self._notes: dict[str, dict[Hashable, Entry]] = {}  # of other nodes, by kind
+        self._markers: dict[str, dict[Hashable, Entry]] = {}  # of other nodes, by kind
         self._counts: dict[Hashable, Entry] = {}
         self._unstored: dict[Hashable, Count] = {}
-        self._running: dict[str, dict[int, tuple[int, int]]] = {}  # the notes of this node, by kind
-        self._unwritten: dict[str, None] = {}  # the kinds whose notes have changed
+        self._running: dict[str, dict[int, tuple[int, int]]] = {}  # the markers of this node, by kind
+        self._unwritten: dict[str, None] = {}  # the kinds whose markers have changed
         self._waiting: list[asyncio.Future[None]] = []
         self._is_writing = False
         self._is_closed = False
@@ -85,26 +85,26 @@ class Ledger:
             elif type(kind) is not str or number == self._runner:
                 pass
             elif is_live and type(entry.value[1]) is dict:
-                self._notes.setdefault(kind, {})[entry.index] = entry
-            elif entry.index in self._notes.get(kind, ()):
-                remove_inner(self._notes, kind, entry.index)
+                self._markers.setdefault(kind, {})[entry.index] = entry
+            elif entry.index in self._markers.get(kind, ()):
+                remove_inner(self._markers, kind, entry.index)
 
     def review(self, kind: str) -> None:
-        """Renew this node's notes of a kind, and remove the entries that nobody has renewed."""
+        """Renew this node's markers of a kind, and remove the entries that nobody has renewed."""
         if self._running.get(kind):
             self._unwritten[kind] = None
-            self._write_notes()
+            self._write_markers()
         wall_ms = self._context.calendar.wall_ms()
-        for entry in [*self._notes.get(kind, {}).values(), *self._counts.values()]:
+        for entry in [*self._markers.get(kind, {}).values(), *self._counts.values()]:
             if entry.key[1] == kind and due_ms(entry) < wall_ms:
                 self._copy.remove_fired(entry)
 
     def withdraw(self) -> None:
-        """Take back all notes, because this node stops in order. Its remaining runs count nothing."""
-        for kind, notes in self._running.items():
-            notes.clear()
+        """Take back all markers, because this node stops in order. Its remaining runs count nothing."""
+        for kind, markers in self._running.items():
+            markers.clear()
             self._unwritten[kind] = None
-        self._write_notes()
+        self._write_markers()
         self.close()
 
     def close(self) -> None:
@@ -126,7 +126,7 @@ class Ledger:
 
     def count_crash(self, job: Job, count: Count) -> Count | None:
         """Return the new count if another node has begun an attempt, and has never ended it."""
-        for entry in self._notes.get(job.kind, {}).values():
+        for entry in self._markers.get(job.kind, {}).values():
             match entry.value[1].get(key_hash(job.index)):
                 case (count.run, int(attempt)) if attempt > count.failures:
                     pause_s = pause_after_crash(count.crashes + 1, self._context.rng)
@@ -168,48 +168,48 @@ class Ledger:
         wall_ms = self._context.calendar.wall_ms()
         self._copy.put(key, parked(wall_ms + KEEP_MS, wall_ms), payload)
 
-    # --- notes --------------------------------------------------------------------------------------------------------
+    # --- markers ------------------------------------------------------------------------------------------------------
 
-    def note(self, job: Job, count: Count) -> asyncio.Future[None]:
-        """Note the next attempt. It may begin when the future is done, because the note then outlives this node."""
-        noted: asyncio.Future[None] = self._context.runtime.loop.create_future()
+    def mark(self, job: Job, count: Count) -> asyncio.Future[None]:
+        """Write the next attempt's marker. The future is done when the marker would outlive this node."""
+        marked: asyncio.Future[None] = self._context.runtime.loop.create_future()
         if self._is_closed:
-            noted.set_result(None)
-            return noted
+            marked.set_result(None)
+            return marked
         self._running.setdefault(job.kind, {})[key_hash(job.index)] = (count.run, count.failures + 1)
         self._unwritten[job.kind] = None
-        self._waiting.append(noted)
+        self._waiting.append(marked)
         if not self._is_writing:
             self._is_writing = True
             self._tasks.start(self._write_for_waiting(), Context())
-        return noted
+        return marked
 
     def ended(self, job: Job, *, is_interrupted: bool) -> None:
-        """Remove the note of a run. That of an interrupted run would count as a crash, so it goes at once."""
+        """Remove the marker of a run. That of an interrupted run would count as a crash, so it goes at once."""
         if self._is_closed:
             return
         self._running[job.kind].pop(key_hash(job.index), None)
         self._unwritten[job.kind] = None
         if is_interrupted:
-            self._write_notes()
+            self._write_markers()
         else:
-            self._timers.ensure("tidy", TIDY_S, self._write_notes)
+            self._timers.ensure("tidy", TIDY_S, self._write_markers)
 
     async def _write_for_waiting(self) -> None:
         waiting: list[asyncio.Future[None]] = []
         try:
             while self._waiting:
                 waiting, self._waiting = self._waiting, []
-                self._write_notes()
+                self._write_markers()
                 await self._copy.send_off()
-                for noted in waiting:
-                    set_result(noted, None)
+                for marked in waiting:
+                    set_result(marked, None)
         finally:
             self._is_writing = False
-            for noted in (*waiting, *self._waiting):
-                set_result(noted, None)
+            for marked in (*waiting, *self._waiting):
+                set_result(marked, None)
 
-    def _write_notes(self) -> None:
+    def _write_markers(self) -> None:
         self._timers.cancel("tidy")
         kinds, self._unwritten = self._unwritten, {}
         for kind in kinds:

@@ -142,7 +142,7 @@ class Runner(Driver):
         elif not self._draining:
             self._register(_offer(work.kind), meta)
         self._work[work.kind] = work
-        self._installers.note(work.kind)
+        self._installers.remember(work.kind)
         self._offered(work)
         self._review(work)
         if not isinstance(work, Schedule):
@@ -310,7 +310,7 @@ class Runner(Driver):
         nodes = self.offers(work.kind)
         parts = [part for part in range(RING_SIZE) if owners(nodes, part, 1) == [self._context.name]]
         if isinstance(work, Schedule):
-            work.note_owner(partition((work.kind,)) in parts)
+            work.record_owner(partition((work.kind,)) in parts)
         is_private = self._starts_alone() and not isinstance(work, Schedule)  # Each node makes a schedule's jobs.
         self.tell(runs.Owned(work.kind, parts, is_private))
 
@@ -387,7 +387,7 @@ class Runner(Driver):
             self.tell(runs.Ended(job, retry_s=wait_s))
             return
         attempt = _Attempt(runs.Run(job, runs.BACKOFF.nth(count.failures)), call, count, self._clock.now())
-        arguments = (attempt, self.ledger.note(job, count), lambda: work.job(job.index) == job)
+        arguments = (attempt, self.ledger.mark(job, count), lambda: work.job(job.index) == job)
         process = runtime.fresh_variables().run(runtime.spawn, _call, arguments)
         process.label = call.title
         attempt.process = process
@@ -449,8 +449,8 @@ class Runner(Driver):
         self.tell(runs.Ended(job, None if attempt.has_returned else attempt.run.backoff_s))
 
 
-async def _call(attempt: _Attempt, noted: asyncio.Future[None], is_present: Callable[[], bool]) -> None:
-    await noted
+async def _call(attempt: _Attempt, marked: asyncio.Future[None], is_present: Callable[[], bool]) -> None:
+    await marked
     if not is_present():  # It was cancelled or replaced meanwhile.
         attempt.is_interrupted = True
         return

@@ -118,7 +118,7 @@ class Schedule(Work):
         self._since_ms = self._context.calendar.wall_ms()
         self._owned_ms: int | None = None  # since when this node is the owner
 
-    def note_owner(self, is_ours: bool) -> None:
+    def record_owner(self, is_ours: bool) -> None:
         if not is_ours:
             self._owned_ms = None
         elif self._owned_ms is None:

@@ -110,7 +110,7 @@ class Carrier(ABC):
         attempt.address, attempt.untried = reached.address, reached.untried
         return self._dialing(reached.connection, self._settings, attempt)
 
-    def note_wanted(self, name: Atom) -> None:  # noqa: B027 - only the simulator needs to know
+    def record_wanted(self, name: Atom) -> None:  # noqa: B027 - only the simulator needs to know
         """The program connects to a node by its name."""
 
     def check_address(self, name: Atom) -> None:

@@ -147,7 +147,7 @@ class Connections(Driver):
         pending = self._pending.get(name)
         if pending is None:
             pending = self._pending[name] = Pending(name, self._codec, self._options, self.send_queues, cause)
-            if name not in self._retired:  # not now: the caller has to note its link or monitor before this can fail
+            if name not in self._retired:  # not now: the caller has to record its link or monitor before this can fail
                 self._loop.call_soon(self._want, name)
         return pending
 
@@ -413,7 +413,7 @@ class Connections(Driver):
         channel = (self._retired if agreed else self._channels).pop(action.name)
         lost = not agreed and action.reason in _LOST
         if lost:
-            self._note_away(action.name, f"the connection was lost: {action.why}")
+            self._record_away(action.name, f"the connection was lost: {action.why}")
         log.log(routine_level(action.name), "%s is down: %s", action.name, action.why, extra={"peer": action.name})
         self._announce(lambda listener: listener.peer_down(channel, action.reason, lost=lost))
         self._want(action.name)
@@ -424,7 +424,7 @@ class Connections(Driver):
         # An absence passes. A wrong cookie, a changed key or a full disk needs an operator.
         passes = isinstance(error, NotConnected) and bool(error.reason)
         fault = "" if passes else str(getattr(error, "reason", "")) or "unknown"
-        news = self._note_away(name, str(error), fault, lost)
+        news = self._record_away(name, str(error), fault, lost)
         self._away[name].reason = error.reason if isinstance(error, NotConnected) else ""
         quiet = (self._closing and not lost) or fault == INCOMPATIBLE  # see ``log_incompatible``
         # Clients come and go, also while a node dials them.
@@ -449,8 +449,8 @@ class Connections(Driver):
             except Exception:  # the other listeners must hear of it, too
                 log.exception("internal error: %s failed when a peer came or went", type(listener).__name__)
 
-    def _note_away(self, name: Atom, why: str, fault: str = "", lost: int = 0) -> bool:
-        """Note that a node is unreachable. Return whether that is news.
+    def _record_away(self, name: Atom, why: str, fault: str = "", lost: int = 0) -> bool:
+        """Record that a node is unreachable. Return whether that is news.
 
         The overlay and processes dial a lost node again and again. The log has one line for its absence, one for the
         first messages that are lost, and one for each fault that an operator must fix.

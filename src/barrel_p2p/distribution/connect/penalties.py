@@ -33,7 +33,7 @@ class Penalties:
         self._records: dict[str, _Record] = {}
 
     def offended(self, name: str, *, now: float) -> float:
-        """Note an offence. Return for how many seconds the peer has to stay away."""
+        """Record an offence. Return for how many seconds the peer has to stay away."""
         record = self._records.pop(name, None)
         offences = 1 if record is None or now - record.last > CLEAN_AFTER else record.offences + 1
         delay = DELAY.nth(offences - 1)

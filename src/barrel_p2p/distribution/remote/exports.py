@@ -19,7 +19,7 @@ from typing import Any
 from barrel_p2p.errors import ConfigError, Exit, ExitReason, RemoteError
 from barrel_p2p.process.crash_context import take_crash_context
 from barrel_p2p.process.current import current_process
-from barrel_p2p.process.installers import Installers, note_export
+from barrel_p2p.process.installers import Installers, record_export
 from barrel_p2p.process.middleware import CallInfo, is_of_library, run_within
 from barrel_p2p.process.reasons import NOCONNECTION, error_term, reason_of, ungrouped, user_traceback
 from barrel_p2p.process.steps import classify
@@ -72,14 +72,14 @@ class Exports:
             self._add(own_module, own_name, what)
         else:
             raise ConfigError(f"only a module or a function can be exported, not {what!r}")
-        note_export(what)
+        record_export(what)
 
     def _add(self, module: str, name: str, function: Callable[..., Any]) -> None:
         key = module, name
         known = self._functions.get(key)
         if known is None or self._installers.has_ended(key):
             self._functions[key] = function
-            self._installers.note(key)
+            self._installers.remember(key)
             self._arities.pop(key, None)
         elif known is not function:
             raise ConfigError(f"{module}:{name} is exported already, for {known!r}")

@@ -118,7 +118,7 @@ class AtomicCalls:
                     raise
                 if verdict is Verdict.RAISE_IN_DOUBT:
                     raise in_doubt(error) from None
-                call.note_failure(error)
+                call.record_failure(error)
                 if verdict is Verdict.GIVE_UP:
                     break
                 if verdict is Verdict.RETRY_WITHOUT_HOLD:

@@ -193,7 +193,7 @@ class Holds:
     def _start(
         self, work: _Work, send: Callable[[dict[bytes, RunHolds]], Awaitable[Change]], runs: dict[bytes, RunHolds]
     ) -> None:
-        async def send_and_note() -> None:
+        async def send_and_record() -> None:
             try:
                 change = await send(runs)
                 await self._edit(work.key, change)
@@ -209,20 +209,20 @@ class Holds:
                 del self._work[work.key.id]
 
         work.runs.update(runs)
-        work.tasks.start(send_and_note(), Context()).add_done_callback(ended)
+        work.tasks.start(send_and_record(), Context()).add_done_callback(ended)
 
     async def _release_found(self, key: Key, wait_s: int, runs: dict[bytes, RunHolds]) -> Change:
         """A read may have seen a write that never takes effect. Only a write of our own proves that runs have ended."""
         ended: dict[bytes, RunHolds] = {}
 
-        def note_ended(record: Record) -> Record:
+        def record_ended(record: Record) -> Record:
             for run, listed in record.holds.items():
                 if run in runs and not record.may_run_again(listed):
                     ended[run] = listed
             return record
 
         await self._context.sleep(wait_s + BATCH_S)
-        await self._edit(key, note_ended)
+        await self._edit(key, record_ended)
         return await self._release(ended)
 
     async def _release(self, runs: dict[bytes, RunHolds]) -> Change:

@@ -251,7 +251,7 @@ class AtomicMethods:
             goes_on = result is value and self._is_unchanged(run, request, before)
             if goes_on:
                 state.run = None  # Other tasks may save again.
-            await self._note_refusal(run, request)
+            await self._record_refusal(run, request)
             if goes_on:
                 return result
             _discard(entity, state, starts_again=True)
@@ -266,7 +266,7 @@ class AtomicMethods:
             if run.ended is not None:
                 run.ended.set()
 
-    async def _note_refusal(self, run: Run, request: _Request) -> None:
+    async def _record_refusal(self, run: Run, request: _Request) -> None:
         header = request.header
         if header is None:
             return

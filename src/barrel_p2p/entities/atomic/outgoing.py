@@ -117,7 +117,7 @@ class AtomicCall(Struct):
         self.hold = Hold(plain_kind, Key(key).row(), ticket, guard_s)
         run.holds[self.hold] = None
 
-    def note_failure(self, error: CallError) -> None:
+    def record_failure(self, error: CallError) -> None:
         self.last_error = error.with_traceback(None)
         if isinstance(error, Overloaded):
             self.was_rejected = True

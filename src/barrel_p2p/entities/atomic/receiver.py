@@ -72,7 +72,7 @@ class AckReceiver:
         state = atomic_state(self._context, entity, entity.lease.latest)
         is_burden = state.replies.is_burden()
         state.replies.apply(ack)
-        state.note_ack()
+        state.record_ack()
         return not (is_for_holds or is_burden)
 
     async def _store(self, key: Key, ack: Ack) -> bool:

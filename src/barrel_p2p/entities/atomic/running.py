@@ -95,7 +95,7 @@ class AtomicState(Struct):
     expects_acks: bool = True
     acked: asyncio.Event | None = None
 
-    def note_ack(self) -> None:
+    def record_ack(self) -> None:
         self.expects_acks = True
         if self.acked is not None:
             self.acked.set()

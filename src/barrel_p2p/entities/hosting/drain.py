@@ -162,7 +162,7 @@ class Drain:
         return call is not None and call.name == REMIND
 
     def _advance(self) -> bool:
-        """Note which calls have ended. Return whether the process must check its mailbox again."""
+        """Record which calls have ended. Return whether the process must check its mailbox again."""
         still_open = self._entity.open_calls()
         before = set(self._awaited.values())
         self._awaited = {ref: name for ref, name in still_open.items() if ref in self._awaited}

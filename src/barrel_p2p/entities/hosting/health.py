@@ -273,7 +273,7 @@ class Health:
         self._telemetry.count(instruments.CALLS, self.kind, method, outcome)
         if outcome == "shed":
             waiting = entity.process.queued
-            self._problems.note("overloaded", key, method, f"rejects calls; mailbox: {waiting}")
+            self._problems.record("overloaded", key, method, f"rejects calls; mailbox: {waiting}")
 
     def message_lost(self, key: Key, message: Any) -> None:
         """A full mailbox has turned away a message that isn't a call."""
@@ -317,7 +317,7 @@ class Health:
         """The host has more starts than it can do in time."""
         if terms:
             self._telemetry.count(instruments.STARTS, self.kind, "shed", by=len(terms))
-            self._problems.note("overloaded", Key(terms[0]), INIT, "its host rejects the starts of further keys")
+            self._problems.record("overloaded", Key(terms[0]), INIT, "its host rejects the starts of further keys")
 
     def crashed(self, entity: ServerLoop, activity: Activity, callback: str, about: Any, why: Any) -> None:
         """A callback has raised the exception ``why``, or has returned a ``Stop`` with an abnormal reason."""
@@ -391,7 +391,7 @@ class Health:
         if reminder.crashes > 1:
             text += ". This reminder may kill its hosts: let it give up if attempt() is too high"
         line = Line(logging.WARNING, text, (reminder.failures, text_of(name), pause_s), (name, reminder.failures))
-        self._problems.note("reminder fails", key, REMINDER, detail, name=name)
+        self._problems.record("reminder fails", key, REMINDER, detail, name=name)
         if reminder.crashes < FEW_SUSPECTS:
             self._problems.log("reminder fails", key, REMINDER, line)
         else:
@@ -414,7 +414,7 @@ class Health:
     # --- what is wrong ------------------------------------------------------------------------------------------------
 
     def report(self, what: What, key: Key, method: str, detail: str, line: Line, *, name: str | None = None) -> None:
-        self._problems.note(what, key, method, detail, name=name)
+        self._problems.record(what, key, method, detail, name=name)
         self._problems.log(what, key, method, line)
 
     def interrupted(self, activity: Activity, line: Line) -> None:

@@ -453,10 +453,10 @@ class Host(TableMachine[events.Event, events.Action]):
         self._answer_all(process)
 
     def _end(self, process: _Process, *, is_idle: bool = False) -> None:
-        self._note_ending(process)
+        self._record_ending(process)
         self._actions.append(events.End(process.key, is_idle))
 
-    def _note_ending(self, process: _Process) -> None:
+    def _record_ending(self, process: _Process) -> None:
         if not process.is_ending:
             self._ending += 1
             process.stage = _Stage.ENDING
@@ -482,7 +482,7 @@ class Host(TableMachine[events.Event, events.Action]):
         process = self._processes.get(event.key.id)
         if process is not None and process.stage is not _Stage.FETCHING:
             process.needs_successor = True
-            self._note_ending(process)
+            self._record_ending(process)
             self._actions.append(events.Kill(event.key))
 
     def _on_ended(self, event: events.Ended) -> None:
@@ -617,7 +617,7 @@ class Host(TableMachine[events.Event, events.Action]):
         """This can't wait for later turns, because other hosts may start the keys from now on."""
         for process in list(self._processes.values()):
             if process.stage is not _Stage.FETCHING:
-                self._note_ending(process)
+                self._record_ending(process)
                 self._actions.append(events.Kill(process.key))
             else:
                 self._abandon(process.key)

@@ -62,7 +62,7 @@ class Problems:
         self._unlogged: Counter[tuple[Event, str, int]] = Counter()  # by event, method and level
         self._timers = Timers(clock)
 
-    def note(self, what: What, key: Key, method: str, detail: str, *, name: str | None = None) -> None:
+    def record(self, what: What, key: Key, method: str, detail: str, *, name: str | None = None) -> None:
         """List a problem. ``name`` tells the reminders of a key apart."""
         now = self._clock.now()
         listed = self._listed.setdefault(what, {})

@@ -104,7 +104,7 @@ class OwnTimers(dict[Timer, None]):
                 self._roles.setdefault(timer, _Role()).is_lasting = True
 
     def will_handle(self, message: Any) -> None:
-        """Note the message that the process handles next."""
+        """Record the message that the process handles next."""
         is_background = self._take_fired(message)
         if is_background != self.is_in_background:
             self._set_background(is_background)

@@ -95,7 +95,7 @@ class HostDiscovery(PeerListener):
             return self._met + SETTLE_S - self._context.now()
         return self._start + JOIN_S - self._context.now() if self._status.has_contacts else 0.0
 
-    def note_all_met(self) -> None:
+    def record_all_met(self) -> None:
         """The test kit has seen that this node knows all members."""
         self._met = -inf
 

@@ -62,8 +62,8 @@ class Initialization(NodeService):
         await self.known.flush()
         if is_new := not self.known.is_initialized:
             log.info("an operator has initialized the cluster on %s", self._context.name)
-            self.known.note_cluster(ClusterId(self._context.rng.randbytes(8).hex()))
-        self.known.note_initialized()
+            self.known.record_cluster(ClusterId(self._context.rng.randbytes(8).hex()))
+        self.known.record_initialized()
         await self.known.flush()
         return is_new
 
@@ -74,7 +74,7 @@ class Initialization(NodeService):
 
     def _services_changed(self, changes: Sequence[ServiceChange]) -> None:
         if any(change.name == SERVICE for change in changes):
-            self.known.note_initialized()
+            self.known.record_initialized()
             self._review_soon()
         if not self._has_seen_host and any(change.name.startswith(ENTITIES) for change in changes):
             self._has_seen_host = True
@@ -88,10 +88,10 @@ class Initialization(NodeService):
         if known.is_loading:
             return
         if known.is_initialized and self._has_seen_host and not self._context.begins_clusters:
-            known.note_initialized()
+            known.record_initialized()
         ids = {each.node: _id_in(each.meta) for each in self._registry.lookup(SERVICE)}
         if not known.cluster.is_final:
-            known.note_cluster(self._choose(ids))
+            known.record_cluster(self._choose(ids))
         known.foreign_nodes = frozenset(node for node, each in ids.items() if known.is_foreign(each.final_value))
         self._offer()
         self._warn_of_foreign_nodes(ids)

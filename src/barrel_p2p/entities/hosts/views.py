@@ -322,7 +322,7 @@ class Views:
         return self.refresh(), freed
 
     def _hold(self, peer: _Peer, keys: dict[Hashable, Any]) -> list[Any]:
-        """Note which keys another host still runs for us. Return those that it has ended since."""
+        """Record which keys another host still runs for us. Return those that it has ended since."""
         peer.told = keys
         if peer.digest != self.digest:
             peer.held |= peer.told

@@ -52,9 +52,9 @@ class Layout:
 
     def set_hosts(self, settings: Mapping[Atom, Mapping[Any, Any]]) -> None:
         if any(theirs.get(SETTING) == RECORDS for theirs in settings.values()):
-            self.note_records()
+            self.mark_has_records()
 
-    def note_records(self) -> None:
+    def mark_has_records(self) -> None:
         if not self.has_records:
             self.has_records = True
             for callback in self.on_records:
@@ -63,7 +63,7 @@ class Layout:
     async def refresh(self) -> bool:
         """Return whether the kind has records. Another host may have begun with them, and died before it told us."""
         if not self.has_records and self._may_have_saved() and await self._store().read(self._kind, LAYOUT_ROW):
-            self.note_records()
+            self.mark_has_records()
         return self.has_records
 
     async def require_records(self) -> None:
@@ -79,4 +79,4 @@ class Layout:
                     claim, data = await self._store().take(self._kind, LAYOUT_ROW)
                     if not data:
                         await self._store().write(claim, RECORDS.encode())
-                    self.note_records()
+                    self.mark_has_records()

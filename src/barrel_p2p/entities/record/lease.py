@@ -276,7 +276,7 @@ class StateLease:
         self._claim = claim
         self.inherited = self._record.reminders
         if not self._record.is_bare:
-            self._states.layout.note_records()
+            self._states.layout.mark_has_records()
             self._states.due_changed(self._row, self._record.due_ms())  # A write that has failed may have changed it.
         self._states.completed += 1
         self._valid_until = asked + self._states.trust_s

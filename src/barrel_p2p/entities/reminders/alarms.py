@@ -479,7 +479,7 @@ class Alarms:
             self._add(row, min(later))
 
     async def _call_in_turn(self, row: bytes, key: Key, name: str, reminder: Reminder) -> bool:
-        """The suspects of crashes take turns. A reminder with a note needs none, because its crash is only counted."""
+        """Suspects of crashes take turns. A reminder with a marker needs no turn: its crash is only counted."""
         if reminder.runner and key.row() == row and await self._waking.count_crash(key, name, reminder):
             return True
         level = suspicion(reminder.crashes)

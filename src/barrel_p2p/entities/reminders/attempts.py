@@ -1,8 +1,8 @@
 """Counts the attempts of reminders in their records. ``cluster.reminders.attempts`` has the rules.
 
-``Reminder.runner`` is the note of a run. It names the host that may run the reminder without a further write. A
+``Reminder.runner`` is the marker of a run. It names the host that may run the reminder without a further write. A
 reminder that is due at once gets it in the write that sets it, so its first attempt costs nothing. Any other attempt
-costs one write. So a note may be older than its run, and only the host itself knows whether it has used the note.
+costs one write. So a marker may be older than its run, and only the host itself knows whether it has used the marker.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class Attempts:
             self._unstored.pop((key.id, reminder.id(name)), None)
 
     def settled(self, key: Key, record: Record, *, leaves: bool) -> dict[str, Reminder]:
-        """The reminders to store while none runs: those that have failed, and all notes if the key ``leaves``."""
+        """The reminders to store while none runs: those that have failed, and all markers if the key ``leaves``."""
         changed = {}
         for name, reminder in record.reminders.items():
             if reminder.runner != self.runner:

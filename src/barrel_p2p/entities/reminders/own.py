@@ -1,8 +1,8 @@
 """What the process of an entity does with its reminders: it sets, cancels and runs them.
 
 A reminder stays in the record until ``handle_reminder`` has returned. The process checks its record first, so a call
-that is repeated or outdated does nothing. Then it notes the run in the record (``attempts``). Only the rest of a run
-may happen beside other messages.
+that is repeated or outdated does nothing. Then it writes the marker of the run to the record (``attempts``). Only the
+rest of a run may happen beside other messages.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def may_remind(make: Callable[[], GenServer]) -> bool:
 
 
 class Health(Protocol):
-    """Where a host notes how its reminders fare."""
+    """Where a host records how its reminders fare."""
 
     def reminder_late(self, key: Key, name: str, seconds: float, /) -> None: ...
     def reminder_failed(self, key: Key, name: str, error: BarrelError, /, *, has_trace: bool = ...) -> None: ...
@@ -152,7 +152,7 @@ class OwnReminders:
             return
         self._postponed.get(entity, {}).pop(name, None)
         at_ms = self._context.calendar.wall_ms() + round(seconds * 1000)
-        # A crash costs a noted reminder an attempt, so one that may wait for a slot gets its note when it begins.
+        # A crash costs a marked reminder an attempt, so one that may wait for a slot gets its marker when it begins.
         may_wait = self._slots.is_limited or not self._slots.has_free()
         runner = self._attempts.runner if seconds <= 0 and not (entity.is_leaving or may_wait) else 0
         reminder = Reminder(at_ms, payload, self._context.rng.getrandbits(63), runner=runner)
@@ -226,7 +226,7 @@ class OwnReminders:
         return Refused(str(error))
 
     async def _begin_if_due(self, entity: Reminded, name: str) -> Reminder | None:
-        """Return the reminder if it may run now. The store has then confirmed the claim, and has the run's note."""
+        """Return the reminder if it may run now. The store has then confirmed the claim, and has the run's marker."""
         if self._migration.is_pending:
             await self._migration.move(entity.key, name, entity.write)
         record = await entity.record()
@@ -314,7 +314,7 @@ class OwnReminders:
             self._running[entity].is_excused = True
 
     async def settle(self, entity: Reminded) -> None:
-        """Store what has failed. A process that leaves also takes back its notes, which would count as crashes."""
+        """Store what has failed. A process that leaves also takes back its markers, which would count as crashes."""
         run = self._failed.pop(entity, None)
         if run is not None:
             await self._holds.failed(run)

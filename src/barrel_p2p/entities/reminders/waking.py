@@ -1,7 +1,7 @@
 """A reminder answers for the ``init`` that it causes, because ``init`` may kill its host just as a handler may.
 
-So the note of a run (see ``attempts``) is stored before that ``init``, and a crash is counted without another start.
-An ``init`` that only fails takes the note back.
+So the marker of a run (see ``attempts``) is stored before that ``init``, and a crash is counted without another start.
+An ``init`` that only fails takes the marker back.
 """
 
 from __future__ import annotations
@@ -64,13 +64,13 @@ class Waking:
             self._crashed(key, name, counted)
         return is_counted
 
-    async def note(self, entity: EntityProcess, name: str) -> None:
+    async def mark(self, entity: EntityProcess, name: str) -> None:
         """Call this before ``init``. The run then needs no write of its own."""
         with suppress(Exception):  # The store may be the user's. The run tries again, and reports a failure.
             reminder = (await entity.record()).reminders.get(name)
             if reminder and not reminder.runner and reminder.due_ms <= self._context.calendar.wall_ms():
-                noted = replace(reminder, runner=self._attempts.runner)
-                await entity.write(partial(_replacing, name, reminder, noted))
+                marked = replace(reminder, runner=self._attempts.runner)
+                await entity.write(partial(_replacing, name, reminder, marked))
 
     async def take_back(self, entity: EntityProcess) -> None:
         """Call this when ``init`` has failed. The next host would count a crash."""

@@ -330,11 +330,11 @@ class Router(Driver, Resolver):
         elif checked is not None and checked[0] == PONG:
             self._probes.answered(peer, checked[1])
         elif checked is not None and checked[0] == REMINDING:
-            self._note_reminder((kind, checked[1].id), peer, checked[2])
+            self._record_reminder((kind, checked[1].id), peer, checked[2])
         elif checked is not None:
             self.tell(routes.Told(peer, kind, checked))
 
-    def _note_reminder(self, id: routes.Id, host: Atom, name: str) -> None:
+    def _record_reminder(self, id: routes.Id, host: Atom, name: str) -> None:
         if name:
             put_newest(self._reminders, id, (host, name[:MAX_NAME]), routes.MAX_PIDS)
         elif id in self._reminders and self._reminders[id][0] == host:

@@ -20,6 +20,6 @@ async def keep_connected(core: Core) -> None:
     nodes = core.joined
     if len(nodes) < 2:
         return
-    await core.apply(nodes, "sys", "get_state", COLLECTOR)  # The collector has then noted each new channel.
+    await core.apply(nodes, "sys", "get_state", COLLECTOR)  # The collector has then recorded each new channel.
     for node in nodes:
         await core.apply(nodes, "ets", "delete", AGES, node)

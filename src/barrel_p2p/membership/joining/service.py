@@ -171,7 +171,7 @@ class JoiningService(Driver, PeerListener, NodeService):
         has_answered = await self._kernel.ping(seed, PROBE_S)
         # The answer doesn't count as use. Else a seed would keep a channel for each join.
         if channel.user_messages > before:
-            channel.note_system_traffic()
+            channel.record_system_traffic()
         return has_answered
 
     # --- events -------------------------------------------------------------------------------------------------------

@@ -77,8 +77,8 @@ class Locator:
         self._given_for: dict[Atom, int] = {}  # the run that ``connect`` has reached. It stays as long as the address.
         self._resolve = resolve
 
-    def note_run(self, name: Atom, creation: int) -> None:
-        """Note which run of a node is meant by the address that ``connect`` was given."""
+    def record_incarnation(self, name: Atom, creation: int) -> None:
+        """Record which run of a node is meant by the address that ``connect`` was given."""
         self._given_for[name] = creation
 
     async def lookup(self, name: Atom, discover: Discover) -> Found:

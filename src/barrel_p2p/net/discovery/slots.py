@@ -280,6 +280,6 @@ class Slot:
         return [int(word) for word in words if word.isdigit() and int(word) < 2 * MAX_SLOTS]
 
     def _write_order(self) -> None:
-        """A killed worker writes nothing, so each worker notes all that run."""
+        """A killed worker writes nothing, so each worker records all that run."""
         order = dict.fromkeys([*self._held_by_others(), self._number, *self._read_order()])
         write_atomic(self._order, " ".join(map(str, order)).encode())

@@ -66,7 +66,7 @@ class Channel(Struct):
     kind: Kind
     is_client: bool = False
     is_silent: bool = False
-    joined: bool = False  # we sent it a JOIN; only noted for Erlang nodes
+    joined: bool = False  # we sent it a JOIN; only recorded for Erlang nodes
     walked_at: float = float("-inf")  # when its JOIN last sent out random walks
     hinted_at: float = float("-inf")  # when its traffic last made us ask it
     since: float = 0.0  # when it became a neighbour
@@ -349,7 +349,7 @@ class Links(TableMachine[Event, Action]):
         return [peer for peer in self._active if peer not in kept]
 
     def _may_insist(self, peer: str) -> bool:
-        """Whether a peer may take the place of a neighbour now. It is noted if so."""
+        """Whether a peer may take the place of a neighbour now. It is recorded if so."""
         if self._channels[peer].is_client:
             return False
         if self._now - self._insisted.get(peer, float("-inf")) < INSIST_PERIOD:

@@ -32,7 +32,7 @@ class Lateness:
         self.wait = min(first, most)
 
     def measured(self, seconds: float) -> None:
-        """Note how long after its announcement a payload arrived by itself."""
+        """Record how long after its announcement a payload arrived by itself."""
         if self._average is None:
             self._average, self._deviation = seconds, seconds / 2
         else:

@@ -309,7 +309,7 @@ class Plumtree(TableMachine[Event, Action]):
 
     def _gossip(self, peer: str, message: Gossip) -> None:
         if self._missing:
-            self._note_answer(peer, message.id)
+            self._record_answer(peer, message.id)
         if message.id in self._seen:
             if self._may_prune(message.id):
                 self._cut(peer)
@@ -501,7 +501,7 @@ class Plumtree(TableMachine[Event, Action]):
                 entry.unanswered[peer] = self._now
         self._graft_after(id, Backoff(self.config.graft_retry_ms / 1000, inf).nth(rounds))
 
-    def _note_answer(self, peer: str, id: bytes) -> None:
+    def _record_answer(self, peer: str, id: bytes) -> None:
         if self._is_neighbour(peer) and (id in self._missing or id in self._seen):
             self._answered_at[peer] = self._now
 

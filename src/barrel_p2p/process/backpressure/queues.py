@@ -168,7 +168,7 @@ class SendQueue:
         else:
             caller.suspend(self.gate, Suspension.PROCESS_ONLY)
 
-    def note_timeout(self, caller: Process) -> None:
+    def record_timeout(self, caller: Process) -> None:
         """A call has timed out. A process that waits for the calls of its tasks must get to see that."""
         if self._waits_for_tasks(caller) and caller.pid not in self._overdue:
             self._overdue[caller.pid] = _Overdue(caller, Gate())

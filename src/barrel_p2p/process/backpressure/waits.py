@@ -166,12 +166,12 @@ def resume_caller(runtime: Runtime, callee: Callee, node: Atom) -> None:
         queue.resume_caller(caller)
 
 
-def note_timeout(runtime: Runtime, node: Atom) -> None:
+def record_timeout(runtime: Runtime, node: Atom) -> None:
     """A call of the current code to a node has timed out."""
     caller = caller_in(runtime)
     queue = runtime.send_queues.get(node)
     if caller is not None and queue is not None:
-        queue.note_timeout(caller)
+        queue.record_timeout(caller)
 
 
 @asynccontextmanager
@@ -185,7 +185,7 @@ async def _limit(call: OutgoingCall, wait: Wait, gate: Gate) -> AsyncIterator[No
             yield
     except TimeoutError:
         if gate.queue is not None:
-            note_timeout(call.runtime, gate.queue.node)
+            record_timeout(call.runtime, gate.queue.node)
         raise
     if not counts:
         call.deadline += loop.time() - began

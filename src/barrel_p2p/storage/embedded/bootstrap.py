@@ -76,7 +76,7 @@ class Bootstrap:
     def answered(self, peer: Atom, hosts: Sequence[str]) -> None:
         if peer in self._asked:
             self._refused.discard(peer)
-            self._known.note(self._driver.kind, hosts)
+            self._known.add_hosts(self._driver.kind, hosts)
             room = max(MAX_ASKED - len(self._holders), 0)
             self._holders.update(hosts[:room])
             self._answered.add(peer)
@@ -86,9 +86,9 @@ class Bootstrap:
     def check(self) -> None:
         name = self._context.name
         if self._has_own_states() and self._known.hosts(self._driver.kind) == () and not has_ephemeral_name(name):
-            self._known.note(self._driver.kind, [name])  # for others that would bootstrap a roster
+            self._known.add_hosts(self._driver.kind, [name])  # for others that would bootstrap a roster
         if self._machine.record.roster is not None and not self._context.begins_clusters:
-            self._known.note_initialized()
+            self._known.record_initialized()
         if self._machine.record.roster is None:
             self._timers.ensure("soon", 0, self._poll)
 

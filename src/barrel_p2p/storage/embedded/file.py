@@ -320,7 +320,7 @@ class StateFile:
         if batch.rows.has_written and not self._has_rows:
             self._has_rows = True
             self._tell(events.RowsWritten())
-        self._note_damage(batch)
+        self._record_damage(batch)
         for key, version in batch.discarded:
             log.error(
                 "%s had two histories, and the shorter one is discarded. Its last state is kept in %s. "
@@ -332,7 +332,7 @@ class StateFile:
                 version.hex(),
             )
 
-    def _note_damage(self, batch: Batch) -> None:
+    def _record_damage(self, batch: Batch) -> None:
         if self.damaged:
             self.damaged -= batch.rows.whole - batch.rows.damaged
         if not batch.rows.damaged:

@@ -72,7 +72,7 @@ class KnownKinds:
     def kinds(self) -> list[str]:
         return sorted(self._hosts.keys() - {INITIALIZED, CLUSTER})
 
-    def note(self, kind: str, hosts: Collection[str]) -> None:
+    def add_hosts(self, kind: str, hosts: Collection[str]) -> None:
         names = tuple(sorted(map(str, hosts))[:MAX_HOSTS])
         has_room = kind in self._hosts or len(self._hosts) < MAX_KINDS
         if names and names != self._hosts.get(kind) and has_room:
@@ -88,7 +88,7 @@ class KnownKinds:
         """Whether the row ``INITIALIZED`` is among the notes."""
         return INITIALIZED in self._hosts
 
-    def note_initialized(self) -> None:
+    def record_initialized(self) -> None:
         if not self.has_note:
             self._put(INITIALIZED, (str(self._context.name),))
 
@@ -101,7 +101,7 @@ class KnownKinds:
         value, *flags = self._hosts.get(CLUSTER, ("",))
         return ClusterId(value, is_final="final" in flags)
 
-    def note_cluster(self, cluster: ClusterId) -> None:
+    def record_cluster(self, cluster: ClusterId) -> None:
         if cluster != self.cluster:
             self._put(CLUSTER, (cluster.value, "final") if cluster.is_final else (cluster.value,))
 

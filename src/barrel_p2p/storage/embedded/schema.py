@@ -172,7 +172,7 @@ def _second_rows(database: Database) -> Iterator[Columns]:
 
 
 def _end_rosters(database: Database) -> None:
-    """Note the rosters whose states a host of 0.1.0 has taken over, as after a rollback.
+    """Record the rosters whose states a host of 0.1.0 has taken over, as after a rollback.
 
     That release keeps no ancestry. So between its versions and those of such rosters, a greater epoch counts as the
     same history.

@@ -65,7 +65,7 @@ class SimulatedCarrier(Carrier):
         self._port.contacts = self._options.contact_nodes
         return host_of(self._name), self._port.number
 
-    def note_wanted(self, name: Atom) -> None:
+    def record_wanted(self, name: Atom) -> None:
         self._wanted.add(name)
 
     def source_towards(self, ip: str) -> None:

@@ -181,7 +181,7 @@ class _Files:
             raise OSError(errno.EIO, "I/O error")
         database.flush()
 
-    def note_emptied_log(self) -> None:
+    def record_emptied_log(self) -> None:
         """A simulated file has no log."""
 
     def check(self) -> None:

@@ -125,7 +125,7 @@ class Host:
         """Only once, because a host whose disk is replaced must forget it."""
         cluster, self._first_cluster = self._first_cluster, None
         if cluster is not None and self.node.options.auto_init is None:
-            self.node._service(Initialization).known.note_cluster(cluster)
+            self.node._service(Initialization).known.record_cluster(cluster)
 
     async def stop(self) -> None:
         """Stop the node gracefully, and wait until its process has ended."""

@@ -78,7 +78,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
                 for handle in ready:
                     if not handle.cancelled():
                         handle._run()
-                        self._note_task(handle)
+                        self._record_task(handle)
             for task in self._abandoned:
                 with contextlib.suppress(Exception):
                     task.get_coro().close()
@@ -86,7 +86,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
             asyncio._set_running_loop(outer)
             self._abandoned.clear()
 
-    def _note_task(self, handle: Any) -> None:
+    def _record_task(self, handle: Any) -> None:
         """Tasks that unwind may start others."""
         task = getattr(handle._callback, "__self__", None)
         if isinstance(task, asyncio.Task):
@@ -168,7 +168,7 @@ class VirtualLoop(asyncio.AbstractEventLoop):
         return timer
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        self._clock.note_cancelled(_is_cancelled_timer)
+        self._clock.record_cancelled(_is_cancelled_timer)
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)

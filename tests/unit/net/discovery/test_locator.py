@@ -32,7 +32,7 @@ def find(name, lease, *, given=None, given_for=None, dns=DNS, **options):
     locator = Locator(options, {name: given} if given else {}, resolve)
     locator.cluster = Knowing(lease)
     if given_for is not None:
-        locator.note_run(name, given_for)
+        locator.record_incarnation(name, given_for)
     return asyncio.run(locator.lookup(name, Discovery(options, None, resolve=resolve).lookup))
 
 

@@ -238,12 +238,12 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
 
     def _on_rows_written(self, event: events.RowsWritten) -> None:
         self._has_rows = True
-        self._note_saves()
+        self._record_saves()
 
     def _on_first_save_seen(self, event: events.FirstSaveSeen) -> None:
-        self._note_saves()
+        self._record_saves()
 
-    def _note_saves(self) -> None:
+    def _record_saves(self) -> None:
         if not self.record.has_saved and self._bootstrapping is None:
             self._write(replace(self.record, has_saved=True))
 
@@ -361,7 +361,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
         """Take over what other hosts know."""
         statuses = self.peers.statuses
         if self._has_rows or any(status.has_saved for status in statuses.values()):
-            self._note_saves()
+            self._record_saves()
         for name, status in statuses.items():
             if status.voter_id == self.record.voter_id and name != self._name and self._is_the_copy(name):
                 self._out.append(events.LogWarning(f"{name} has the same disk as this host, so one of them is a copy"))
