@@ -26,7 +26,7 @@ class Observer:
         self.is_alive = True
         self.heartbeat = self.now
         self.owner = self.table(OWNER)
-        self.copy = self.table(HERE, alive=lambda _: self.is_alive, runs=self)
+        self.copy = self.table(HERE, alive=lambda _: self.is_alive, incarnations=self)
         self.later = []
         self.told = set()
 

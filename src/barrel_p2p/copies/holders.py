@@ -99,7 +99,7 @@ class Holders:
         return [entry.key[1] for entry in self._entries.shown(name) if entry.node != self._context.name]
 
     def has_open(self, node: Atom, name: Name) -> bool:
-        """Whether the run of a node that has the lease is known to have a map open."""
+        """Whether the incarnation of a node that has the lease is known to have a map open."""
         entry = self._entries.state.map.entry((name, node))
         return entry is not None and _parts_of(entry.value)[0] == self._table[node].lease_creation
 

@@ -83,7 +83,7 @@ class Channel:
 
     Attributes:
         name: The authenticated node name of the peer.
-        creation: Tells this run of the peer from its other runs.
+        creation: Tells this incarnation of the peer from its other incarnations.
         flags: What the peer can do (``distribution.flags``).
         announcement: The release of the peer, and what it understands. None for an Erlang node.
         lacks: The features of this node that the peer doesn't understand.

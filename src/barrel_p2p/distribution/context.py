@@ -25,7 +25,7 @@ from barrel_p2p.term.types import Atom
 
 
 class ServiceContext(Clock, Protocol):
-    """The world of one run of a node. ``now`` and ``call_at`` are its monotonic clock, see ``Timers``."""
+    """The world of one incarnation of a node. ``now`` and ``call_at`` are its monotonic clock, see ``Timers``."""
 
     # --- the node ---------------------------------------------------------------------------------------------------
 
@@ -34,7 +34,7 @@ class ServiceContext(Clock, Protocol):
 
     @property
     def creation(self) -> int:
-        """The number that tells this run of the node from its other runs."""
+        """The number that tells this incarnation of the node from its other incarnations."""
 
     @property
     def options(self) -> Options: ...

@@ -113,7 +113,7 @@ class ClientLocks:
     def _extend(self, held: _Held, member: Atom) -> None:
         held.nodes.difference_update([node for node in held.nodes if self._is_forgotten(node)])
         held.nodes.add(member)
-        if member in held.setting:  # It may wait for the member's former run.
+        if member in held.setting:  # It may wait for the member's former incarnation.
             held.setting[member].cancel()
         loop = self._context.runtime.loop
         held.setting[member] = start_task(self._set(held, member), loop, context=held.as_holder.copy())
@@ -132,7 +132,7 @@ class ClientLocks:
         del held.setting[member]
 
     def _needs_retry(self, member: Atom, is_set: bool | None) -> bool:
-        """A rival may have the lock there for a moment. A lost request may have met the channel of a former run."""
+        """A rival may have the lock there for a moment. A lost request may have gone to a former incarnation."""
         if is_set is not None:
             return not is_set
         peer = self._table[member]

@@ -45,7 +45,7 @@ class GlobalNames:
 
     Args:
         pid: The process ``global_name_server``. It holds the locks of this node.
-        creation: Tells the runs of this node apart.
+        creation: Tells the incarnations of this node apart.
         mesh: Connect to every node that a known node knows, as Erlang nodes do. Without it, the node only shares names
             with the nodes that it is connected to.
         rng: Chooses peers and pauses.

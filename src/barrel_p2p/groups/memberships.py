@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from barrel_p2p.membership.owned_map import RAISE_LIMIT, Alive, NodeOperation, OwnedMap, PythonTable, Runs
+from barrel_p2p.membership.owned_map import RAISE_LIMIT, Alive, Incarnations, NodeOperation, OwnedMap, PythonTable
 from barrel_p2p.options import MAX_SHARE_BYTES
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.hlc import Clock
@@ -55,7 +55,7 @@ class Memberships(PythonTable):
         wall_ms: int,
         *,
         alive: Alive | None = None,
-        runs: Runs | None = None,
+        incarnations: Incarnations | None = None,
         clock: Clock | None = None,
         share: int = MAX_SHARE_BYTES,
     ) -> None:
@@ -66,7 +66,7 @@ class Memberships(PythonTable):
             is_valid=_is_count,
             pid_of=lambda entry: entry.key[0][2],
             alive=alive,
-            runs=runs,
+            incarnations=incarnations,
             clock=clock,
             share=share,
         )

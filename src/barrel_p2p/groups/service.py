@@ -16,7 +16,7 @@ from barrel_p2p.groups.monitors import Monitors
 from barrel_p2p.groups.pg import GroupList
 from barrel_p2p.groups.scope import Scope
 from barrel_p2p.membership.owned_map import EntryChanged
-from barrel_p2p.membership.peer import OnRun
+from barrel_p2p.membership.peer import OnIncarnation
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.watch import Latest, Watch, Watches
@@ -55,7 +55,7 @@ class GroupsService(NodeService):
             context.name,
             context.wall_ms(),
             alive=membership.table.alive,
-            runs=membership,
+            incarnations=membership,
             clock=replication.clock,
             share=share,
         )
@@ -67,7 +67,7 @@ class GroupsService(NodeService):
             GROUPS, self._state, notify=self._changed, slices=delta_slices, joins_deltas=True
         )
         self.replicated: Final = (self._state.entries, self._replica)
-        membership.watch(OnRun(self._replica.write))
+        membership.watch(OnIncarnation(self._replica.write))
         self._scopes: dict[Atom, Scope] = {}
         self.scope(DEFAULT)
 

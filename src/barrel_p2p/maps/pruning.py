@@ -4,9 +4,10 @@ Pruning leaves no tombstones, and copies prune at different times. So a copy als
 writer is back. A writer that never had a lease here may have died before this node joined, or its entries may have
 overtaken its first heartbeat. It counts as dead unless it gets a lease within ``lease_ms``.
 
-A writer that restarts within its lease never counts as dead, and only its new run knows what its file has. So that run
-*disowns* the entries in its name that it lacks: it answers each with a tombstone just above it, which spares what other
-nodes have written since. If the new run doesn't open the map within ``lease_ms``, it counts as dead until it does.
+A writer that restarts within its lease never counts as dead, and only its new incarnation knows what its file has. So
+that incarnation *disowns* the entries in its name that it lacks: it answers each with a tombstone just above it, which
+spares what other nodes have written since. If the new incarnation doesn't open the map within ``lease_ms``, it counts
+as dead until it does.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from collections.abc import Hashable
 from barrel_p2p.copies.holders import Holders
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead, NodeRestarted
-from barrel_p2p.membership.peer import OnRun, State
+from barrel_p2p.membership.peer import OnIncarnation, State
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.entry import Entry, tombstone
@@ -32,18 +33,18 @@ from barrel_p2p.term.types import Atom
 
 
 class Pruning:
-    """Prunes one copy of a map, from ``start`` to ``stop``. This run's writes begin at the stamp ``run_begins``."""
+    """Prunes one copy of a map, from ``start`` to ``stop``. This incarnation has no stamp below ``first_stamp``."""
 
     _replica: ReplicaDriver
     _entries: ORMap
 
     def __init__(
-        self, context: ServiceContext, membership: Membership, holders: Holders, name: Atom, run_begins: int
+        self, context: ServiceContext, membership: Membership, holders: Holders, name: Atom, first_stamp: int
     ) -> None:
         self._context = context
         self._holders = holders
         self._name = name
-        self._run_begins = run_begins
+        self._first_stamp = first_stamp
         self._membership = membership
         self._table = membership.table
         self._lease_s = context.options.lease_ms / 1000
@@ -57,13 +58,13 @@ class Pruning:
         """``entries`` has what was on disk."""
         self._replica = replica
         self._entries = entries
-        self._membership.watch(OnRun(self._run_changed))
+        self._membership.watch(OnIncarnation(self._run_changed))
         for writer in entries.writers:
             if not self._table.alive(writer):
                 self._await_lease(writer)
 
     def stop(self) -> None:
-        self._membership.unwatch(OnRun(self._run_changed))
+        self._membership.unwatch(OnIncarnation(self._run_changed))
         self._awaited.close()
 
     def check(self, entry: Entry) -> str | None:
@@ -71,7 +72,7 @@ class Pruning:
         writer = entry.node
         if writer is None or entry.more:
             return None
-        if writer == self._context.name and self._is_of_former_run(entry):
+        if writer == self._context.name and self._is_of_former_incarnation(entry):
             self._disown(entry)
             return "dead_node"
         if self._table.alive(writer):
@@ -90,10 +91,10 @@ class Pruning:
                 self._absent.remove(node)
                 self._replica.tell(WriterReturned(node))
 
-    def _is_of_former_run(self, entry: Entry) -> bool:
+    def _is_of_former_incarnation(self, entry: Entry) -> bool:
         mine = self._entries.find(entry.index)
         is_lacking = mine is None or (not mine.live and mine.stamp <= entry.stamp)
-        return is_lacking and entry.stamp < self._run_begins and not self._context.is_client
+        return is_lacking and entry.stamp < self._first_stamp and not self._context.is_client
 
     def _disown(self, entry: Entry) -> None:
         if not self._disowned:

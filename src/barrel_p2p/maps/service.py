@@ -181,7 +181,7 @@ class MapsService(NodeService):
                 self._awaited[name] = None
             pruning = None
             if options.prune_on_peer_down:
-                pruning = Pruning(self._context, self._membership, self._holders, name, self._run_begins())
+                pruning = Pruning(self._context, self._membership, self._holders, name, self._first_stamp())
             state = self._new_state(name, options, pruning)
             file = None
             if options.persist:
@@ -224,10 +224,11 @@ class MapsService(NodeService):
         end, writes_since = opened._end_replica, opened._writes_since
         return Copy(opened._replica, "map", opened.name, storage, end, writes_since, receipts, options.ttl_ms)
 
-    def _run_begins(self) -> int:
-        """An entry of this node that a new copy lacks is from an earlier run if it has a smaller stamp.
+    def _first_stamp(self) -> int:
+        """An entry of this node that a new copy lacks is from an earlier incarnation if it has a smaller stamp.
 
-        The stamps of two runs may overlap. That does no harm until this run has closed a map, and so lost its writes.
+        The stamps of two incarnations may overlap. That does no harm until this incarnation has closed a map, and so
+        lost its writes.
         """
         return pack(self._started_ms if self._has_closed_a_map else self._context.calendar.wall_ms() + OVERLAP_MS)
 

@@ -36,7 +36,7 @@ class VectorNotes:
         self._state = state
         self._store = store
         self._archives = {"past": state.seen.past, "unshared": state.seen.unshared}
-        # The checksum of each day's note in the file, and of each archive. None: it is from an earlier run.
+        # The checksum of each day's note in the file, and of each archive. None: it is from an earlier incarnation.
         self._day_sums: Mapping[str, int | None] = {}
         self._checksums: list[int] | None = None
         self._after_write: tuple[list[int] | None, Mapping[str, int | None]] = None, {}

@@ -7,7 +7,7 @@ The modules that each kind of news passes:
     a stop:           stop_notices > node_leases
     this node's own:  own_lease
     Erlang members:   erlang/leases > evidence > table
-    shared tables:    owned_map > reaper (ends entries with their owner's run)
+    shared tables:    owned_map > reaper (ends entries with their owner's incarnation)
 
 ``peer`` has the record of a node, and ``joining`` finds the cluster at the start. ``erlang`` has what only members that
 run the Erlang library need.

@@ -31,13 +31,15 @@ from barrel_p2p.term.node_name import has_ephemeral_name, host_of, is_node_name
 from barrel_p2p.term.types import Atom
 
 NAME: Final = Atom(Feature.ADDRESS_HINTS.value)
-LIFE_S: Final = 120  # from the start of a run. Kubernetes' name servers cache for 30 s, and caches may be chained.
+LIFE_S: Final = (
+    120  # from the start of an incarnation. Kubernetes' name servers cache for 30 s, and caches may be chained.
+)
 MAX_HINTS: Final = 256  # Further nodes that start within that time are found by DNS alone.
 MAX_IP_LENGTH: Final = 64  # characters. The zone of an IPv6 address may be any text.
 MAX_CREATION: Final = 0xFFFF_FFFF
 
 
-class _Run(Struct, frozen=True):
+class _Incarnation(Struct, frozen=True):
     node: Atom
     creation: int
 
@@ -61,8 +63,8 @@ class AddressHints:
         self._table = table
         self._leases = leases
         self._stated_by = stated_by
-        self._hints: dict[_Run, _Hint] = {}  # the latest last, until each expires
-        self._expiries = Timers(kernel)  # by run
+        self._hints: dict[_Incarnation, _Hint] = {}  # the latest last, until each expires
+        self._expiries = Timers(kernel)  # by incarnation
         if not kernel.options.over_tcp:
             kernel.serve(NAME, self._received)
             overlay.listen(self._view_changed)
@@ -71,10 +73,10 @@ class AddressHints:
         self._expiries.close()
 
     def address_of(self, node: Atom) -> Stated | None:
-        """The address of the node's latest run, unless that run is gone."""
-        for run, hint in reversed(self._hints.items()):
-            if run.node == node:
-                is_gone = self._table[node].run(run.creation).state in (State.DEAD, State.ENDED)
+        """The address of the node's latest incarnation, unless that incarnation is gone."""
+        for incarnation, hint in reversed(self._hints.items()):
+            if incarnation.node == node:
+                is_gone = self._table[node].of_incarnation(incarnation.creation).state in (State.DEAD, State.ENDED)
                 ip, port = hint.address
                 return None if is_gone else Stated(port=port, ip=ip, may_be_mapped=True)
         return None
@@ -110,9 +112,9 @@ class AddressHints:
         channel, address = self._kernel.channel(neighbour), self._overlay.address_of(neighbour)
         if channel is None or channel.is_client or channel.started_by is None or address is None:
             return
-        run = _Run(neighbour, channel.creation)
-        if self._add(run, address, channel.started_by + LIFE_S - self._kernel.now()):
-            self._pass_on([run], source=neighbour)
+        incarnation = _Incarnation(neighbour, channel.creation)
+        if self._add(incarnation, address, channel.started_by + LIFE_S - self._kernel.now()):
+            self._pass_on([incarnation], source=neighbour)
 
     def _received(self, channel: Channel, message: Any) -> None:
         if not isinstance(message, list):
@@ -122,42 +124,45 @@ class AddressHints:
         for entry in message[:MAX_HINTS]:
             match entry:
                 case (Atom() as node, int(creation), str(ip), int(port), int(left_s)):
-                    run, address = _Run(node, creation), (ip, port)
-                    is_usable = _is_valid(run, address) and (is_from_this_machine or not is_loopback(ip))
-                    if is_usable and self._add(run, address, min(left_s, LIFE_S)):
-                        news.append(run)
+                    incarnation, address = _Incarnation(node, creation), (ip, port)
+                    is_usable = _is_valid(incarnation, address) and (is_from_this_machine or not is_loopback(ip))
+                    if is_usable and self._add(incarnation, address, min(left_s, LIFE_S)):
+                        news.append(incarnation)
         self._pass_on(news, source=channel.name)
 
-    def _add(self, run: _Run, address: Address, left_s: float) -> bool:
+    def _add(self, incarnation: _Incarnation, address: Address, left_s: float) -> bool:
         """Keep a hint. Return whether it is news."""
-        needs_dns = run.node != self._kernel.name and not is_ip(host_of(run.node))
-        has_stated = self._stated_by(run.node) is not None and self._leases.creation(run.node) == run.creation
-        if not needs_dns or has_stated or left_s <= 0 or run in self._hints or len(self._hints) >= MAX_HINTS:
+        needs_dns = incarnation.node != self._kernel.name and not is_ip(host_of(incarnation.node))
+        has_stated = (
+            self._stated_by(incarnation.node) is not None
+            and self._leases.creation(incarnation.node) == incarnation.creation
+        )
+        if not needs_dns or has_stated or left_s <= 0 or incarnation in self._hints or len(self._hints) >= MAX_HINTS:
             return False
-        self._hints[run] = _Hint(address, self._kernel.now() + left_s)
-        self._expiries.start(run, left_s, self._hints.pop, run)
-        self._kernel.carrier.check_address(run.node)
+        self._hints[incarnation] = _Hint(address, self._kernel.now() + left_s)
+        self._expiries.start(incarnation, left_s, self._hints.pop, incarnation)
+        self._kernel.carrier.check_address(incarnation.node)
         return True
 
-    def _pass_on(self, runs: list[_Run], *, source: Atom) -> None:
-        self._send(runs, [neighbour for neighbour in self._overlay.linked if neighbour != source])
+    def _pass_on(self, incarnations: list[_Incarnation], *, source: Atom) -> None:
+        self._send(incarnations, [neighbour for neighbour in self._overlay.linked if neighbour != source])
 
-    def _send(self, runs: list[_Run], neighbours: list[Atom]) -> None:
-        if not runs or self._kernel.is_client:
+    def _send(self, incarnations: list[_Incarnation], neighbours: list[Atom]) -> None:
+        if not incarnations or self._kernel.is_client:
             return
-        message = [self._entry(run) for run in runs]
+        message = [self._entry(incarnation) for incarnation in incarnations]
         for neighbour in neighbours:
             # A hint must not come after the heartbeat that makes others dial its node.
             self._kernel.send(neighbour, NAME, message, urgency=Urgency.ALWAYS)
 
-    def _entry(self, run: _Run) -> tuple[Atom, int, str, int, int]:
+    def _entry(self, incarnation: _Incarnation) -> tuple[Atom, int, str, int, int]:
         """Each hop costs a second, so that no hint circulates for ever."""
-        hint = self._hints[run]
+        hint = self._hints[incarnation]
         left_s = int(hint.expires_at - self._kernel.now()) - 1
-        return run.node, run.creation, *hint.address, left_s
+        return incarnation.node, incarnation.creation, *hint.address, left_s
 
 
-def _is_valid(run: _Run, address: Address) -> bool:
+def _is_valid(incarnation: _Incarnation, address: Address) -> bool:
     ip, port = address
     is_address = len(ip) <= MAX_IP_LENGTH and is_ip(ip) and 0 < port <= 0xFFFF
-    return is_address and is_node_name(run.node) and 0 <= run.creation <= MAX_CREATION
+    return is_address and is_node_name(incarnation.node) and 0 <= incarnation.creation <= MAX_CREATION

@@ -1,7 +1,8 @@
 """Each node states where it listens, and its heartbeats carry that. So only a contact needs a known port.
 
-An address belongs to one run of a node. It counts once that run has the lease, and ends with a stop notice or the next
-run. After a death it stays for as long as the node is remembered or redialled, because the node may only be cut off.
+An address belongs to one incarnation of a node. It counts once that incarnation has the lease, and ends with a stop
+notice or the next incarnation. After a death it stays for as long as the node is remembered or redialled, because the
+node may only be cut off.
 
 Only the packed heartbeats between neighbours have addresses (``packing.py``). A lease may also come without one: in a
 copy, in a broadcast, or through an older node. So addresses have an order of their own, and the greatest one counts.
@@ -59,7 +60,7 @@ class Addresses(Cluster):
         self._table = table
         self._leases = leases
         self._changed = changed
-        self._entries: dict[Atom, _Entry] = {}  # until the run ends, or ``sweep`` finds the node forgotten
+        self._entries: dict[Atom, _Entry] = {}  # until the incarnation ends, or ``sweep`` finds the node forgotten
         self._news = asyncio.Event()
         self._has_far_neighbour = False  # One of the latest neighbours is beyond loopback.
         self._hints = AddressHints(kernel, overlay, table, leases, self.of)
@@ -71,7 +72,7 @@ class Addresses(Cluster):
         self._hints.stop()
 
     def of(self, node: Atom) -> Stated | None:
-        """The address of the node's latest run."""
+        """The address of the node's latest incarnation."""
         entry = self._entries.get(node)
         if entry is None or self._leases.has_stopped(node) or self._leases.creation(node) not in (None, entry.creation):
             return None

@@ -23,7 +23,7 @@ MAX_STRANGERS: Final = 1024
 
 
 class _ClosedDial(Struct, frozen=True):
-    """The run of a living node that a dial has found closed, and its latest heartbeat at that time."""
+    """The incarnation of a living node that a dial has found closed, and its latest heartbeat at that time."""
 
     creation: int
     heartbeat: int
@@ -84,7 +84,7 @@ class Evidence:
     def _with_heartbeat(self, peer: Peer, now: float) -> Peer:
         creation = self._node_leases.creation(peer.name)
         if not peer.is_connected:
-            peer = _of_run(peer, creation, now)
+            peer = _of_incarnation(peer, creation, now)
         if peer.creation == creation:
             peer = replace(peer, is_client=has_ephemeral_name(peer.name) or self._node_leases.is_command(peer.name))
         return replace(peer, library="python", lease_creation=creation)
@@ -123,7 +123,7 @@ class Evidence:
     # --- paths --------------------------------------------------------------------------------------------------------
 
     def connected(self, node: Atom, creation: int, now: float, *, is_client: bool) -> None:
-        peer = _of_run(self._table[node], creation, now)
+        peer = _of_incarnation(self._table[node], creation, now)
         self._closed_dials.pop(node, None)
         if creation != peer.lease_creation and not peer.is_alive:
             peer = replace(peer, state=State.UNKNOWN, is_client=is_client)
@@ -141,7 +141,7 @@ class Evidence:
         self._put(peer)
 
     def dial_failed(self, node: Atom, failure: DialFailure, now: float, *, trusts_ports: bool) -> None:
-        """Only the first closed port of a run counts, else a wrong address would flap."""
+        """Only the first closed port of an incarnation counts, else a wrong address would flap."""
         peer = replace(self._table[node], dial_failure=failure, lost_at=now)
         if peer.has_closed_port:
             self._put(peer)
@@ -208,8 +208,8 @@ class Evidence:
         self._changed(PeerChanged(before, self._table[node]))
 
 
-def _of_run(peer: Peer, creation: int | None, now: float) -> Peer:
-    """The evidence about a path says nothing about the next run of its node."""
+def _of_incarnation(peer: Peer, creation: int | None, now: float) -> Peer:
+    """The evidence about a path says nothing about the next incarnation of its node."""
     if creation == peer.creation:
         return peer
     return replace(peer, creation=creation, path=PathState.ANSWERS, dial_failure=None, known_since=now)

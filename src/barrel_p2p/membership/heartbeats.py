@@ -73,7 +73,7 @@ class HeartbeatExchange:
             self._send_to(channel, self._outgoing.snapshot())
 
     def find_address(self, node: Atom) -> None:
-        """Look in the neighbours' tables for the address of a run whose lease has just arrived."""
+        """Look in the neighbours' tables for the address of an incarnation whose lease has just arrived."""
         for incoming in self._incoming.values():
             self._read_address(incoming, node)
 

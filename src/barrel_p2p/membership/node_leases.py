@@ -437,7 +437,7 @@ def is_heartbeat(term: object) -> bool:
 
 
 def _needs_correction(heartbeat: Heartbeat, dead: _Lease) -> bool:
-    """Whether its sender has missed a stop notice, or its node must continue above the number of a former run.
+    """Whether its sender has missed a stop notice, or its node must continue above the number of a former incarnation.
 
     The node refuses a number that is more than a day ahead of its clock. To repeat such a number would only remind
     nodes that have forgotten it.

@@ -13,9 +13,9 @@ node is back. After ``KEEP_DEAD_MS`` the entries are dropped, and refused until 
 them. Version vectors carry the end of the lease, so a node that joins later drops the entries at the same time.
 Leaving a view changes nothing here, while the Erlang library then drops the entries of the node.
 
-**Former runs.** When a new run of a node takes the lease, the entries of its former run are hidden until its
-tombstones arrive. A host that has slept may offer such entries later, when no tombstone and no version vector covers
-them. They are refused by their pids, and the sender gets tombstones.
+**Former incarnations.** When a new incarnation of a node takes the lease, the entries of its former incarnation are
+hidden until its tombstones arrive. A host that has slept may offer such entries later, when no tombstone and no version
+vector covers them. They are refused by their pids, and the sender gets tombstones.
 
 **Reviews.** A node may have 100,000 entries. So an event only changes what is known of the node, and begins a *review*
 of its entries. The review goes through them in slices, and treats each by what is known at that time.
@@ -27,7 +27,7 @@ Erlang nodes keep the entries of a dead node for good. So they get our entries a
 are Erlang nodes, one Python node also *reaps* the entries of a dead Python node: it removes them everywhere. If the
 node is alive after all, it hears of that and writes its entries again. ``erlang/entries.py`` treats dead Erlang nodes.
 
-An Erlang node doesn't remove the entries of its former run. Python nodes do that for it, by its ``Inventory``.
+An Erlang node doesn't remove the entries of its former incarnation. Python nodes do that for it, by its ``Inventory``.
 """
 
 from __future__ import annotations
@@ -71,8 +71,8 @@ Alive = Callable[[Atom], bool]
 Fate = Literal["keep", "reap", "drop"]
 
 
-class Runs(Protocol):
-    """Tells the runs of a Python node apart. ``Membership`` does that."""
+class Incarnations(Protocol):
+    """Tells the incarnations of a Python node apart. ``Membership`` does that."""
 
     def is_former(self, pid: Pid, after_ms: int) -> bool: ...
 
@@ -140,9 +140,10 @@ class OwnedMap:
         wall_ms: The time now, in Unix milliseconds.
         is_name: Whether a term that a peer sent is a valid name. None: any term is.
         is_valid: Whether a value may be stored under a name by a node. It gets these three.
-        pid_of: Returns the process of a valid entry, which tells the run that wrote it. None: entries have no process.
+        pid_of: Returns the process of a valid entry, which tells the incarnation that wrote it. None: entries have no
+            process.
         alive: Whether another node has a lease. None: no node has. ``apply`` must hear of each change.
-        runs: None: no node restarts. ``apply`` must hear of each new run.
+        incarnations: None: no node restarts. ``apply`` must hear of each new incarnation.
         clock: The node's clock.
         share: What the entries of one node may take in memory, in bytes.
         shares: How many times as much all entries may take.
@@ -151,7 +152,7 @@ class OwnedMap:
 
     Attributes:
         told_to_erlang: The other nodes whose entries this node has sent to an Erlang node. ``erlang/entries.py``
-            takes a node out when its run ends.
+            takes a node out when its incarnation ends.
     """
 
     def __init__(
@@ -163,7 +164,7 @@ class OwnedMap:
         is_valid: Callable[[Any, Any, Atom], bool],
         pid_of: Callable[[Entry], Pid] | None = None,
         alive: Alive | None = None,
-        runs: Runs | None = None,
+        incarnations: Incarnations | None = None,
         clock: Clock | None = None,
         share: int = MAX_SHARE_BYTES,
         shares: int = SHARES,
@@ -176,7 +177,7 @@ class OwnedMap:
         self._is_valid = is_valid
         self._alive: Alive = alive or (lambda _: False)
         self._pid_of = pid_of
-        self._runs = runs
+        self._incarnations = incarnations
         self._defends = defends
         self.state: Final = MapState(
             node,
@@ -202,10 +203,11 @@ class OwnedMap:
         # An entry stays until the node's lease ends.
         self._inventories: dict[Atom, Inventory] = {}  # of living Erlang nodes. Other nodes may still send old entries.
         self._refuted: list[Entry] = []  # such entries in the present delta
-        self._superseded: list[Entry] = []  # likewise, the entries of former runs of Python nodes
+        self._superseded: list[Entry] = []  # likewise, the entries of former incarnations of Python nodes
         self._abandoned: list[Entry] = []  # likewise, the entries of clients that are gone
         # An entry stays until the next merge.
-        self._verdicts: dict[tuple[Atom, int | None], bool] = {}  # likewise, whether each of its runs is current
+        # Also for one delta only: whether each of its incarnations is current.
+        self._verdicts: dict[tuple[Atom, int | None], bool] = {}
 
     # --- looking up ---------------------------------------------------------------------------------------------------
 
@@ -337,7 +339,7 @@ class OwnedMap:
             return "invalid_value"
         if entry.node != node or entry.more:
             return "foreign_dot"
-        if self._is_of_current_run(entry, node):
+        if self._is_of_current_incarnation(entry, node):
             return None
         if node in self._inventories and self._inventories[node].refutes(entry):
             self._refuted.append(entry)
@@ -351,39 +353,39 @@ class OwnedMap:
             self._abandoned.append(entry)
         return "dead_node"
 
-    def _is_of_current_run(self, entry: Entry, node: Atom) -> bool:
-        """Most deltas come from one living run. It is judged once, and its entries need no further checks."""
+    def _is_of_current_incarnation(self, entry: Entry, node: Atom) -> bool:
+        """Most deltas come from one living incarnation. It is judged once, and its entries need no further checks."""
         pid = None if self._pid_of is None else self._pid_of(entry)
         if pid is not None and pid.node != node:
             pid = None
-        run = (node, None if pid is None else pid.creation)
-        verdict = self._verdicts.get(run)
+        incarnation = (node, None if pid is None else pid.creation)
+        verdict = self._verdicts.get(incarnation)
         if verdict is None:
-            verdict = self._verdicts[run] = self._is_current(node, pid)
+            verdict = self._verdicts[incarnation] = self._is_current(node, pid)
         return verdict
 
     def _is_current(self, node: Atom, pid: Pid | None) -> bool:
-        """Whether each entry of a run would be shown, whatever its stamp."""
+        """Whether each entry of an incarnation would be shown, whatever its stamp."""
         is_dead = node in self._hidden or node in self._gone or not self._alive(node)
         if is_dead or node in self._inventories:
             return False
-        if pid is None or self._runs is None:
+        if pid is None or self._incarnations is None:
             return True
-        return not (self._runs.is_former(pid, after_ms=0) or self._runs.is_superseded(pid, after_ms=0))
+        return not (self._incarnations.is_former(pid, after_ms=0) or self._incarnations.is_superseded(pid, after_ms=0))
 
     def _is_superseded(self, entry: Entry) -> bool:
-        """The margin is for the entry of a new run with a slower clock, which may overtake its first heartbeat."""
-        if self._runs is None or self._pid_of is None:
+        """The margin is for a new incarnation with a slower clock, whose entry may overtake its first heartbeat."""
+        if self._incarnations is None or self._pid_of is None:
             return False
         pid = self._pid_of(entry)
-        return pid.node == entry.node and self._runs.is_superseded(pid, hlc.wall_ms(entry.stamp) + MAX_AHEAD_MS)
+        return pid.node == entry.node and self._incarnations.is_superseded(pid, hlc.wall_ms(entry.stamp) + MAX_AHEAD_MS)
 
     def _is_former(self, entry: Entry, after_ms: int) -> bool:
-        """Whether another run has the lease of the entry's node, and has renewed it after this time."""
-        if self._runs is None or self._pid_of is None or entry.node == self._node:
+        """Whether another incarnation has the lease of the entry's node, and has renewed it after this time."""
+        if self._incarnations is None or self._pid_of is None or entry.node == self._node:
             return False
         pid = self._pid_of(entry)
-        return pid.node == entry.node and self._runs.is_former(pid, after_ms)
+        return pid.node == entry.node and self._incarnations.is_former(pid, after_ms)
 
     def _check_ours(self, entry: Entry, name: Any) -> str | None:
         """Check an entry in our name. It is an echo, a removal that we know, or something to overrule."""
@@ -405,7 +407,7 @@ class OwnedMap:
         return "own_entry"
 
     def _indexed(self, changes: list[Change], wall_ms: int, *, are_current: bool = False) -> list[Any]:
-        """Update the index, and return the changes that show. ``are_current``: all values are of current runs."""
+        """Update the index, and return the visible changes. ``are_current``: no value is of a former incarnation."""
         told: list[EntryChanged] = []
         for change in changes:
             new = change.new
@@ -424,7 +426,8 @@ class OwnedMap:
                 if node != self._node and not self._alive(node) and node not in self._hidden:
                     self._await_lease(node, new.stamp, wall_ms)
                 self._index.add(index, node, new)
-                # An entry that is newer than the last heartbeat may be of a new run, whose heartbeat it has overtaken.
+                # An entry that is newer than the last heartbeat may be of a new incarnation, whose heartbeat it has
+                # overtaken.
                 self._show_or_hide(index, new, told, is_former=self._is_former(new, hlc.wall_ms(new.stamp)))
         return told
 
@@ -588,7 +591,7 @@ class OwnedMap:
 
 
 def _removals(entries: Sequence[Entry]) -> Iterator[Any]:
-    """Each tombstone is just above its entry, so it can't remove what a new run writes under the same name."""
+    """Each tombstone is just above its entry, so it can't remove what a new incarnation writes under the same name."""
     return delta_parts(tombstone(entry.key, successor(entry.stamp)) for entry in entries)
 
 

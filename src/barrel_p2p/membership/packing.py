@@ -60,7 +60,7 @@ class HeartbeatTable:
         return len(self._rows)
 
     def address_of(self, node: Atom) -> tuple[int, Stated] | None:
-        """The creation of a node, and the address of that run."""
+        """The creation of a node, and the address of that incarnation."""
         address = self._addresses.get(node)
         return None if address is None else (self._rows[self._slots[node]][3], address)
 

@@ -33,7 +33,7 @@ class State(Enum):
     UNKNOWN = auto()  # It has had no lease here. It may be joining, or be no part of the cluster.
     ALIVE = auto()
     DEAD = auto()  # Its lease has run out. It may return.
-    ENDED = auto()  # It has sent a stop notice, or a later run has appeared.
+    ENDED = auto()  # It has sent a stop notice, or a later incarnation has appeared.
 
 
 class PathState(Enum):
@@ -51,13 +51,14 @@ class Peer(Struct, frozen=True, gc=False):
     Attributes:
         is_client: It is a client or a ``barrel`` command. It owns no keys, has no vote, and is a leaf of the overlay.
         library: Which kind of lease it has, or had a short time ago.
-        creation: Its latest known run: that of its channel, or else that of its lease.
-        lease_creation: The run that sent the last heartbeat. A node that restarts quickly connects before it renews
-            the lease of its name, and so never counts as dead.
+        creation: Its latest known incarnation: that of its channel, or else that of its lease.
+        lease_creation: The incarnation that sent the last heartbeat. A node that restarts quickly connects before it
+            renews the lease of its name, and so never counts as dead.
         dial_failure: Why the last dial failed, unless the node has connected since.
         lost_at: When a connection or a dial last failed, in monotonic seconds. 0 if the node has connected since, or
             its lease has begun or ended.
-        known_since: When this node first heard of the run ``creation``, in monotonic seconds. The run is no younger.
+        known_since: When this node first heard of the incarnation ``creation``, in monotonic seconds. The incarnation
+            is no younger.
     """
 
     name: Atom
@@ -116,22 +117,22 @@ class Peer(Struct, frozen=True, gc=False):
         """It has stopped, or doesn't listen. So it is not just cut off."""
         return self.state is State.ENDED or self.is_not_listening
 
-    def run(self, creation: int) -> Peer:
-        """The record as it applies to one run of the node, such as that of a pid."""
+    def of_incarnation(self, creation: int) -> Peer:
+        """The record as it applies to one incarnation of the node, such as that of a pid."""
         if creation == self.creation:
             return self
         if self.is_connected:
             return Peer(self.name, self.is_client, self.library, creation, state=State.ENDED)
-        # Creations have no order, so this may also be a later run whose first heartbeat is under way.
+        # Creations have no order, so this may also be a later incarnation whose first heartbeat is under way.
         path = PathState.ANSWERS if self.path is PathState.ANSWERS else PathState.SILENT
         return Peer(self.name, self.is_client, self.library, creation, path=path)
 
     def has_restarted_since(self, creation: int) -> bool:
-        """Whether the channel to the node belongs to another run."""
+        """Whether the channel to the node belongs to another incarnation."""
         return self.is_connected and creation != self.creation
 
     def has_lease(self, creation: int) -> bool:
-        """Whether this very run of a Python node renews the lease."""
+        """Whether this very incarnation of a Python node renews the lease."""
         return self.is_alive and self.lease_creation == creation
 
 
@@ -147,7 +148,7 @@ class PeerChanged(Struct, frozen=True):
 
     @property
     def has_arrived(self) -> bool:
-        """Whether the node has got a lease, or a new run has taken the lease over."""
+        """Whether the node has got a lease, or a new incarnation has taken the lease over."""
         is_new = not self.before.is_alive or self.before.lease_creation != self.after.lease_creation
         return self.after.is_alive and is_new
 
@@ -161,8 +162,8 @@ class PeerChanged(Struct, frozen=True):
         return NodeDead(self.node)
 
     @property
-    def run(self) -> NodeAlive | NodeDead | NodeRestarted | None:
-        """The beginning or the end of the lease, or its passing to a new run."""
+    def incarnation_change(self) -> NodeAlive | NodeDead | NodeRestarted | None:
+        """The beginning or the end of the lease, or its passing to a new incarnation."""
         return self.lease or (NodeRestarted(self.node) if self.has_arrived else None)
 
 
@@ -180,12 +181,12 @@ class OnLease(Struct, frozen=True):
             self.callback(lease)
 
 
-class OnRun(Struct, frozen=True):
-    """A ``Watcher`` for a table whose entries end with the run of their node."""
+class OnIncarnation(Struct, frozen=True):
+    """A ``Watcher`` for a table whose entries end with the incarnation of their node."""
 
     callback: Callable[[NodeAlive | NodeDead | NodeRestarted], object]
 
     def __call__(self, change: PeerChanged) -> None:
-        run = change.run
-        if run is not None:
-            self.callback(run)
+        event = change.incarnation_change
+        if event is not None:
+            self.callback(event)

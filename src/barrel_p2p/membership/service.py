@@ -28,7 +28,7 @@ from barrel_p2p.membership.node_leases import Heard, NodeLeases, StopNotice, Tic
 from barrel_p2p.membership.own_lease import OwnLease
 from barrel_p2p.membership.owned_map import EntryChanged, OwnedMap, PythonTable, TableOptions
 from barrel_p2p.membership.path_checks import PathChecks
-from barrel_p2p.membership.peer import DialFailure, OnRun, PathState, Peer, PeerChanged, State, Watcher
+from barrel_p2p.membership.peer import DialFailure, OnIncarnation, PathState, Peer, PeerChanged, State, Watcher
 from barrel_p2p.membership.relays import Relays
 from barrel_p2p.membership.repairs import OverlayRepairs
 from barrel_p2p.membership.stop_notices import StopNotices
@@ -143,29 +143,31 @@ class Membership(PeerListener, NodeService):
     ) -> tuple[OwnedMap, ReplicaDriver]:
         """Replicate an ``OwnedMap`` with these options among the Python nodes. Its entries follow the leases."""
         node, clock = self._context.name, self._replication.clock
-        entries = OwnedMap(node, self._context.wall_ms(), alive=self.table.alive, runs=self, clock=clock, **options)
+        entries = OwnedMap(
+            node, self._context.wall_ms(), alive=self.table.alive, incarnations=self, clock=clock, **options
+        )
         replica = self._replication.open(name, PythonTable(entries), notify=notify, slices=delta_slices)
-        self.watch(OnRun(replica.write))
+        self.watch(OnIncarnation(replica.write))
         return entries, replica
 
     def is_former(self, pid: Pid, after_ms: int) -> bool:
-        """Whether another run of the pid's node has the lease, and has renewed it after this time by its own clock."""
+        """Whether another incarnation than the pid's has the lease, and renewed it after this time by its clock."""
         if self.table[pid.node].lease_creation in (None, pid.creation):
             return False
         return self._node_leases.heartbeat(pid.node) > after_ms
 
     def is_superseded(self, pid: Pid, after_ms: int) -> bool:
-        """Whether another run of the pid's node has sent a heartbeat after this time, by its clock and by ours."""
+        """Whether another incarnation than the pid's has sent a heartbeat after this time, by both clocks."""
         if pid.creation in (self._node_leases.creation(pid.node), self.table[pid.node].creation):
             return False
         return min(self._node_leases.heartbeat(pid.node), self._context.wall_ms()) > after_ms
 
     def started_by(self, node: Atom) -> float:
-        """A monotonic time at which the run of a connected node had begun."""
+        """A monotonic time at which the incarnation of a connected node had begun."""
         peer, channel = self.table[node], self._context.channel(node)
         if channel is not None and channel.started_by is not None:
             return channel.started_by
-        if channel is None or channel.creation != peer.creation:  # The record is still about the former run.
+        if channel is None or channel.creation != peer.creation:  # The record is still about the former incarnation.
             return self._context.now()
         return peer.known_since
 

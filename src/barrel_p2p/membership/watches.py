@@ -30,33 +30,33 @@ class MemberChange:
 class MemberWatches(NodeService):
     def __init__(self, runtime: Runtime, membership: Membership) -> None:
         table = membership.table
-        self._runs = {node: _run_of(table[node]) for node in table.members()}
+        self._incarnations = {node: _incarnation_of(table[node]) for node in table.members()}
         self._watches: Watches[_MemberFeed] = Watches(runtime)
         membership.watch(self._peer_changed)
 
     def open(self) -> Watch[MemberChange]:
-        return self._watches.open(_MemberFeed(sorted(self._runs)), None)
+        return self._watches.open(_MemberFeed(sorted(self._incarnations)), None)
 
     def stop(self) -> None:
         self._watches.end()
 
     def _peer_changed(self, change: PeerChanged) -> None:
         peer = change.after
-        run = _run_of(peer)
-        if peer.name in self._runs:
-            self._check_end(peer, run)
+        incarnation = _incarnation_of(peer)
+        if peer.name in self._incarnations:
+            self._check_end(peer, incarnation)
         if not peer.is_member:
             return
-        if peer.name not in self._runs:
+        if peer.name not in self._incarnations:
             self._tell(MemberChange(peer.name, "joined"))
-        if self._runs.get(peer.name) is None:
-            self._runs[peer.name] = run
+        if self._incarnations.get(peer.name) is None:
+            self._incarnations[peer.name] = incarnation
 
-    def _check_end(self, peer: Peer, run: int | None) -> None:
-        has_restarted = run is not None and self._runs[peer.name] not in (None, run)
+    def _check_end(self, peer: Peer, incarnation: int | None) -> None:
+        has_restarted = incarnation is not None and self._incarnations[peer.name] not in (None, incarnation)
         if peer.is_member and not has_restarted:
             return
-        del self._runs[peer.name]
+        del self._incarnations[peer.name]
         has_left = peer.state is State.ENDED and not has_restarted
         self._tell(MemberChange(peer.name, "left" if has_left else "failed"))
 
@@ -65,7 +65,7 @@ class MemberWatches(NodeService):
             feed.record(change)
 
 
-def _run_of(peer: Peer) -> int | None:
+def _incarnation_of(peer: Peer) -> int | None:
     """The creation of a member, if it is known. An Erlang node tells it only to the nodes that connect to it."""
     if peer.library == "python":
         return peer.lease_creation

@@ -22,7 +22,7 @@ GATHER_BELOW: Final = 8 << 10  # Shorter writes share an entry of the queue, whi
 
 
 class LocalStreams:
-    """The streams of one run of a node to itself. They have the limits of the streams to one peer.
+    """The streams of one incarnation of a node to itself. They have the limits of the streams to one peer.
 
     Args:
         max_streams: ``open`` waits while this many streams are open.

@@ -14,7 +14,7 @@ from barrel_p2p.term.types import Pid
 
 
 class TaskProcesses:
-    """The open blocks of one run of a node. The runtime ends only the processes whose tasks it has started."""
+    """The open blocks of one incarnation of a node. The runtime ends only the processes whose tasks it has started."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime

@@ -54,7 +54,7 @@ class TagPolicy(Struct, frozen=True):
 
     Attributes:
         is_idempotent: They merge into a state that gets over a lost one. So they are only announced to a busy
-            neighbour, and a later run of a node may get them again.
+            neighbour, and a later incarnation of a node may get them again.
         is_urgent: They never wait behind other messages.
         needs_reverse_path: Their handler answers, so they avoid a silent path, which may work one way only.
         trim: ``trim(payload, client)`` returns the part of a broadcast that a client gets.

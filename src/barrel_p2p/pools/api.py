@@ -11,7 +11,7 @@ class Pools:
     """Opens pools to Erlang and Elixir. Python needs only the address ``via("pool", name)``."""
 
     def __init__(self, exported: Callable[[], ExportedPools]) -> None:
-        self._exported = exported  # of the node's current run
+        self._exported = exported  # of the node's current incarnation
 
     def export(self, name: object) -> None:
         """Let Erlang and Elixir call a pool through this node, which needs no instance of its own.

@@ -19,7 +19,7 @@ from msgspec import Struct
 
 from barrel_p2p.membership.lease_table import MAX_NODES
 from barrel_p2p.pubsub.chunks import last_time_of
-from barrel_p2p.pubsub.messages import Ack, Chunk, Frame, Run
+from barrel_p2p.pubsub.messages import Ack, Chunk, Frame, Incarnation
 from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.machine import TableMachine
 
@@ -42,7 +42,7 @@ class Arrived(Struct, frozen=True):
 class Deliver(Struct, frozen=True):
     """Each message was published no later than its time plus ``offset``, by our clock."""
 
-    publisher: Run
+    publisher: Incarnation
     chunk: Chunk
     offset: float
 
@@ -64,7 +64,8 @@ class _Publisher(Struct):
 class Inbox(TableMachine[Arrived, Deliver | Answer]):
     def __init__(self) -> None:
         super().__init__()
-        self._publishers: OrderedDict[Run, _Publisher] = OrderedDict()  # until ``MAX_PUBLISHERS`` others have followed
+        # An entry stays until ``MAX_PUBLISHERS`` others have followed.
+        self._publishers: OrderedDict[Incarnation, _Publisher] = OrderedDict()
 
     def _on_arrived(self, event: Arrived) -> None:
         frame, to = event.frame, event.frame.to[0]
@@ -81,7 +82,7 @@ class Inbox(TableMachine[Arrived, Deliver | Answer]):
                 break
             publisher.cursor = chunk.end
             self._out.append(Deliver(frame.publisher, chunk, offset))
-        ack = Ack(frame.publisher, to.run, to.round, publisher.cursor, again)
+        ack = Ack(frame.publisher, to.incarnation, to.round, publisher.cursor, again)
         self._out.append(Answer(ack, to.version if outdated and again else None))
 
     def _offset(self, publisher: _Publisher, frame: Frame, epoch_ms: int) -> float:

@@ -28,7 +28,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from barrel_p2p.membership.lease_table import MAX_NODES
-from barrel_p2p.pubsub.messages import KEY_BYTES, MANY, MAX_TOPICS, Change, Interest, Run
+from barrel_p2p.pubsub.messages import KEY_BYTES, MANY, MAX_TOPICS, Change, Incarnation, Interest
 from barrel_p2p.pubsub.topic_set import TopicSet, joined, keys_in
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.support.tables import add_count, remove_inner
@@ -105,7 +105,7 @@ class Repeated(Struct, frozen=True):
 
 
 class Forgotten(Struct, frozen=True):
-    run: Run
+    incarnation: Incarnation
 
 
 Event = TopicChanged | NeighbourUp | NeighbourDown | Heard | NodeChanged | Outdated | Stopping | TimerFired
@@ -116,8 +116,8 @@ class Interests(TableMachine[Event, Action]):
     """The interests that one node knows.
 
     Args:
-        is_present: Whether that run of a node has a lease, or is about to get its first one.
-        is_connected: Whether that run has a channel to this node.
+        is_present: Whether that incarnation of a node has a lease, or is about to get its first one.
+        is_connected: Whether that incarnation has a channel to this node.
 
     Attributes:
         needed: The first version of our own interest that has all topics of this node.
@@ -125,27 +125,35 @@ class Interests(TableMachine[Event, Action]):
         topics: Its topics, while it has a ``Change``.
     """
 
-    def __init__(self, run: Run, is_present: Callable[[Run], bool], is_connected: Callable[[Run], bool]) -> None:
+    def __init__(
+        self,
+        incarnation: Incarnation,
+        is_present: Callable[[Incarnation], bool],
+        is_connected: Callable[[Incarnation], bool],
+    ) -> None:
         super().__init__()
         self._is_present = is_present
         self._is_connected = is_connected
-        self.own = Interest(run, 0, 0.0, b"")
+        self.own = Interest(incarnation, 0, 0.0, b"")
         self._keys: dict[int, int] = {}  # how many of our topics have each key
         self.topics: TopicSet | None = None
         self._touched: dict[int, None] = {}  # the keys in which ``topics`` may differ from them
         self._is_current = True  # whether ``own`` is
         self._has_left = False  # then it wants nothing
         self.needed = 0
-        # An entry stays until the run has been absent for ``FORGET_S``.
+        # An entry stays until the incarnation has been absent for ``FORGET_S``.
         self._known: dict[Atom, dict[int, Interest]] = {}  # by name and creation
         self._count = 0
-        self._absent: dict[Run, float] = {}  # since when, the longest first, until the run is back or forgotten
-        self._borders: dict[Run, None] = {}  # of present nodes, until the run is absent, or no border any more
+        # Since when each is absent, the longest first. An entry stays until the incarnation is back or forgotten.
+        self._absent: dict[Incarnation, float] = {}
+        # Only present nodes. An entry stays until the incarnation is absent, or no border any more.
+        self._borders: dict[Incarnation, None] = {}
         self._neighbours: dict[Atom, NeighbourUp] = {}  # until ``NeighbourDown``
         # An entry stays until the neighbour is alive again, or leaves.
         self._hung: set[Atom] = set()  # the neighbours that count as dead
         # An entry stays until the next flood.
-        self._news: dict[Run, list[tuple[Interest, Atom | None]]] = {}  # to be flooded, with the peer that has it
+        # The interests to be flooded, each with the peer that has it.
+        self._news: dict[Incarnation, list[tuple[Interest, Atom | None]]] = {}
         self._flooded_at = -inf
 
     @property
@@ -157,7 +165,11 @@ class Interests(TableMachine[Event, Action]):
         return not all(up.floods for up in self._neighbours.values())
 
     def all(self) -> list[Changed]:
-        return [Changed(one, one.run not in self._absent) for runs in self._known.values() for one in runs.values()]
+        return [
+            Changed(one, one.incarnation not in self._absent)
+            for incarnations in self._known.values()
+            for one in incarnations.values()
+        ]
 
     # --- this node ----------------------------------------------------------------------------------------------------
 
@@ -181,7 +193,7 @@ class Interests(TableMachine[Event, Action]):
         if not self._is_current:
             version = max(self.own.version, above) + 1
             keys = self._own_keys(follows=not above)
-            self.own = Interest(self.own.run, version, self._now, keys, self._is_border)
+            self.own = Interest(self.own.incarnation, version, self._now, keys, self._is_border)
             if isinstance(keys, Change) and keys.is_known and self.topics is not None:
                 self.topics.apply(self.own, keys)
             self._touched.clear()
@@ -258,9 +270,9 @@ class Interests(TableMachine[Event, Action]):
 
     def _on_heard(self, event: Heard) -> None:
         for interest in event.interests:
-            name, creation = run = interest.run
-            if name == self.own.run[0]:
-                if run == self.own.run and self._is_forged(interest):
+            name, creation = incarnation = interest.incarnation
+            if name == self.own.incarnation[0]:
+                if incarnation == self.own.incarnation and self._is_forged(interest):
                     self._own_changed()  # it is forged, and would hide our subscribers
                     self.needed = self._current(above=interest.version).version
                 continue
@@ -293,23 +305,23 @@ class Interests(TableMachine[Event, Action]):
         if event.arrived:
             self._broadcast_soon()
         for interest in list(self._known.get(event.node, {}).values()):
-            present = self._is_present(interest.run)
-            if present == (interest.run in self._absent):
+            present = self._is_present(interest.incarnation)
+            if present == (interest.incarnation in self._absent):
                 if present:
                     self._spread(interest, None)
                 self._judge(interest)
 
     def _judge(self, interest: Interest) -> None:
         """Record whether the node of an interest is present, and report both."""
-        run, was_mixed = interest.run, self.mixed
-        present = self._is_present(run)
-        self._borders.pop(run, None)
+        incarnation, was_mixed = interest.incarnation, self.mixed
+        present = self._is_present(incarnation)
+        self._borders.pop(incarnation, None)
         if present:
-            self._absent.pop(run, None)
+            self._absent.pop(incarnation, None)
             if interest.border:
-                self._borders[run] = None
-        elif run not in self._absent:
-            self._absent[run] = self._now
+                self._borders[incarnation] = None
+        elif incarnation not in self._absent:
+            self._absent[incarnation] = self._now
             self._wake_at("forget", self._now + FORGET_S, relaxed=True)
         if self.mixed != was_mixed:
             self._check_border()
@@ -317,34 +329,34 @@ class Interests(TableMachine[Event, Action]):
         self._out.append(Changed(interest, present))
 
     def _expire(self) -> None:
-        expired = [run for run, since in self._absent.items() if self._now >= since + FORGET_S]
-        for run in expired:
-            is_connected = self._is_connected(run)
+        expired = [incarnation for incarnation, since in self._absent.items() if self._now >= since + FORGET_S]
+        for incarnation in expired:
+            is_connected = self._is_connected(incarnation)
             if not (is_connected or self._hung):
-                self._forget(run)
+                self._forget(incarnation)
                 continue
-            del self._absent[run]
-            self._absent[run] = self._now
+            del self._absent[incarnation]
+            self._absent[incarnation] = self._now
             if not is_connected:
-                self._out.append(Forgotten(run))  # publishers keep nothing for it
+                self._out.append(Forgotten(incarnation))  # publishers keep nothing for it
         if self._absent:
             self._wake_at("forget", min(self._absent.values()) + FORGET_S, relaxed=True)
 
-    def _forget(self, run: Run) -> None:
-        name, creation = run
-        del self._absent[run]
+    def _forget(self, incarnation: Incarnation) -> None:
+        name, creation = incarnation
+        del self._absent[incarnation]
         remove_inner(self._known, name, creation)
         self._count -= 1
-        self._news.pop(run, None)
-        self._out.append(Forgotten(run))
+        self._news.pop(incarnation, None)
+        self._out.append(Forgotten(incarnation))
 
     # --- spreading ----------------------------------------------------------------------------------------------------
 
     def _spread(self, interest: Interest, source: Atom | None) -> None:
         """A change needs those before it. Any other interest replaces them."""
         if not (isinstance(interest.keys, Change) and interest.keys.is_known):
-            self._news.pop(interest.run, None)
-        self._news.setdefault(interest.run, []).append((interest, source))
+            self._news.pop(interest.incarnation, None)
+        self._news.setdefault(interest.incarnation, []).append((interest, source))
         self._flood_soon()
 
     def _flood_soon(self) -> None:
@@ -352,12 +364,12 @@ class Interests(TableMachine[Event, Action]):
 
     def _flood(self) -> None:
         self._current()
-        news = [one for of_run in self._news.values() for one in of_run]
+        news = [one for of_incarnation in self._news.values() for one in of_incarnation]
         self._news.clear()
         self._flooded_at = self._now
         for peer, up in self._neighbours.items():
             if up.floods:
-                self._out += tellings(peer, [one for one, source in news if peer not in (source, one.run[0])])
+                self._out += tellings(peer, [one for one, source in news if peer not in (source, one.incarnation[0])])
 
     def _broadcast_soon(self) -> None:
         if self.mixed:

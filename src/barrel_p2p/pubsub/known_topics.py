@@ -15,7 +15,7 @@ from typing import Final
 from msgspec import Struct, field
 
 from barrel_p2p.pubsub.interests import Changed, Forgotten, Repeated
-from barrel_p2p.pubsub.messages import KEY_BYTES, MAX_TOPICS, Ask, Change, Interest, Piece, Run
+from barrel_p2p.pubsub.messages import KEY_BYTES, MAX_TOPICS, Ask, Change, Incarnation, Interest, Piece
 from barrel_p2p.pubsub.topic_set import TopicSet, keys_in
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import StartTimer, StopTimer, TableMachine, TimerFired
@@ -30,7 +30,7 @@ ANY_ADDED: Final = None  # in place of its new keys
 class Topics(Struct, frozen=True):
     """What a node subscribes to, by a version of its ``Interest``. ``keys`` may have later changes."""
 
-    run: Run
+    incarnation: Incarnation
     version: int
     taken_at: float
     keys: TopicSet | None  # or ``ALL_TOPICS``
@@ -94,27 +94,27 @@ class KnownTopics(TableMachine[Event, Action]):
         super().__init__()
         self._is_needed = is_needed
         self._helper = helper
-        self._nodes: dict[Run, _Node] = {}  # until ``Forgotten``
+        self._nodes: dict[Incarnation, _Node] = {}  # until ``Forgotten``
 
     def all(self) -> list[Wanted]:
         return [Wanted(node.topics, node.present, ANY_ADDED) for node in self._nodes.values()]
 
-    def of(self, run: Run) -> Topics | None:
-        node = self._nodes.get(run)
+    def of(self, incarnation: Incarnation) -> Topics | None:
+        node = self._nodes.get(incarnation)
         return None if node is None else node.topics
 
     def _on_changed(self, event: Changed) -> None:
         interest = event.interest
-        node = self._nodes.get(interest.run)
+        node = self._nodes.get(interest.incarnation)
         if node is None:
-            node = self._nodes[interest.run] = _Node(interest, Topics(interest.run, 0, 0.0, TopicSet()))
+            node = self._nodes[interest.incarnation] = _Node(interest, Topics(interest.incarnation, 0, 0.0, TopicSet()))
         node.latest, node.present = interest, event.present
         if not self._take(node, interest):
             self._out.append(Wanted(node.topics, node.present, ()))
         self._check(node)
 
     def _on_repeated(self, event: Repeated) -> None:
-        node = self._nodes.get(event.interest.run)
+        node = self._nodes.get(event.interest.incarnation)
         if node is not None and self._take(node, event.interest):
             self._check(node)
 
@@ -141,14 +141,16 @@ class KnownTopics(TableMachine[Event, Action]):
             self._replace(node, interest.version, interest.taken_at, ALL_TOPICS)
             return
         keys.apply(interest, change)
-        node.topics = Topics(node.topics.run, interest.version, interest.taken_at, keys)
+        node.topics = Topics(node.topics.incarnation, interest.version, interest.taken_at, keys)
         node.has_progress = True
         self._out.append(Wanted(node.topics, node.present, keys_in(change.added)))
 
     def _replace(self, node: _Node, version: int, taken_at: float, data: bytes | None) -> None:
         keys = ALL_TOPICS if data is ALL_TOPICS else keys_in(data)
         added = _added(node.topics.keys, keys)
-        node.topics = Topics(node.topics.run, version, taken_at, ALL_TOPICS if keys is ALL_TOPICS else TopicSet(keys))
+        node.topics = Topics(
+            node.topics.incarnation, version, taken_at, ALL_TOPICS if keys is ALL_TOPICS else TopicSet(keys)
+        )
         self._out.append(Wanted(node.topics, node.present, added))
 
     def _room(self) -> int:
@@ -157,8 +159,8 @@ class KnownTopics(TableMachine[Event, Action]):
         )
 
     def _on_forgotten(self, event: Forgotten) -> None:
-        if self._nodes.pop(event.run, None) is not None:
-            self._out += [StopTimer(event.run), event]
+        if self._nodes.pop(event.incarnation, None) is not None:
+            self._out += [StopTimer(event.incarnation), event]
 
     # --- asking -------------------------------------------------------------------------------------------------------
 
@@ -168,21 +170,21 @@ class KnownTopics(TableMachine[Event, Action]):
             self._check(node)
 
     def _check(self, node: _Node) -> None:
-        run = node.topics.run
+        incarnation = node.topics.incarnation
         if self._is_needed and node.present and node.is_behind:
             if node.asked is None:
                 node.wait_s = WAIT.first
-                self._ask(node, self._helper(run[0]))
+                self._ask(node, self._helper(incarnation[0]))
         elif node.asked is not None:
             node.asked = None
             node.pieces.clear()
-            self._out.append(StopTimer(run))
+            self._out.append(StopTimer(incarnation))
 
     def _ask(self, node: _Node, peer: Atom) -> None:
         topics = node.topics
         node.asked, node.has_progress = peer, False
-        self._out.append(Request(peer, Ask(topics.run, 0 if topics.keys is ALL_TOPICS else topics.version)))
-        self._out.append(StartTimer(topics.run, self._now + node.wait_s))
+        self._out.append(Request(peer, Ask(topics.incarnation, 0 if topics.keys is ALL_TOPICS else topics.version)))
+        self._out.append(StartTimer(topics.incarnation, self._now + node.wait_s))
 
     def _on_timer_fired(self, event: TimerFired) -> None:
         node = self._nodes.get(event.timer)
@@ -197,12 +199,12 @@ class KnownTopics(TableMachine[Event, Action]):
             node.has_progress = False
             self._out.append(StartTimer(event.timer, self._now + node.wait_s))
         else:
-            name = node.topics.run[0]
+            name = node.topics.incarnation[0]
             self._ask(node, self._helper(name) if node.asked == name else name)
 
     def _on_piece_received(self, event: PieceReceived) -> None:
         piece = event.piece
-        node = self._nodes.get(piece.run)
+        node = self._nodes.get(piece.incarnation)
         if node is None or node.asked != event.peer:
             return
         if not piece.offset:
@@ -221,7 +223,7 @@ class KnownTopics(TableMachine[Event, Action]):
             if node.topics.keys is ALL_TOPICS or piece.version > node.topics.version:
                 self._replace(node, piece.version, piece.taken_at, data)
                 node.asked = None  # changes may have passed the pieces
-                self._out.append(StopTimer(piece.run))
+                self._out.append(StopTimer(piece.incarnation))
                 self._check(node)
 
 

@@ -15,8 +15,9 @@ TIME_BYTES: Final = 8  # of the time of one message, a big-endian double
 CHUNK_BYTES: Final = 32 << 10  # a chunk is closed at this size
 FRAME_BYTES: Final = 128 << 10  # of the chunks of a frame, unless it has only one. A subscriber takes a millisecond
 
-#: One run of a node: its name and its creation.
-Run = tuple[Atom, int]
+#: One incarnation of a node: its name and its creation.
+#: One life of a node, from its start to its end: its name and its creation.
+Incarnation = tuple[Atom, int]
 
 
 def key_of(topic: bytes) -> int:
@@ -44,7 +45,7 @@ class Interest(Struct, frozen=True, gc=False):
         border: The node has a neighbour that doesn't speak this protocol, or knows no changes.
     """
 
-    run: Run
+    incarnation: Incarnation
     version: int
     taken_at: float
     keys: bytes | Change | None
@@ -58,16 +59,16 @@ class Interest(Struct, frozen=True, gc=False):
 
 
 class Ask(Struct, frozen=True, gc=False):
-    """The sender needs the topics of ``run``. It has those of ``version``, or none if that is 0."""
+    """The sender needs the topics of ``incarnation``. It has those of ``version``, or none if that is 0."""
 
-    run: Run
+    incarnation: Incarnation
     version: int
 
 
 class Piece(Struct, frozen=True, gc=False):
     """A part of the joined keys of a version of an ``Interest``, which begins at the byte ``offset``."""
 
-    run: Run
+    incarnation: Incarnation
     version: int
     taken_at: float
     offset: int
@@ -111,7 +112,7 @@ class Addressee(Struct, frozen=True, gc=False):
         version, taken_at: Of the ``Interest`` by which the publisher chose the chunks.
     """
 
-    run: Run
+    incarnation: Incarnation
     round: int
     after: int
     version: int
@@ -126,7 +127,7 @@ class Frame(Struct, frozen=True):
         epoch_ms: The wall time at which that clock showed 0. Nodes of one host have the same.
     """
 
-    publisher: Run
+    publisher: Incarnation
     sent_at: float
     epoch_ms: int
     to: list[Addressee]
@@ -141,8 +142,8 @@ class Ack(Struct, frozen=True, gc=False):
         hops: How many nodes have passed this on.
     """
 
-    publisher: Run
-    reader: Run
+    publisher: Incarnation
+    reader: Incarnation
     round: int
     cursor: int
     again: bool

@@ -23,7 +23,7 @@ from barrel_p2p.process.process import Process
 from barrel_p2p.pubsub import wire
 from barrel_p2p.pubsub.chunks import last_time_of, unpack
 from barrel_p2p.pubsub.inbox import Answer, Deliver, Inbox
-from barrel_p2p.pubsub.messages import Ack, Run
+from barrel_p2p.pubsub.messages import Ack, Incarnation
 from barrel_p2p.pubsub.subscribers import Subscribers
 from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.machine import Driver
@@ -49,8 +49,8 @@ class Receiver(Driver):
         self._outdated = outdated
         # An entry stays until ``MAX_NODES`` others have followed.
         self._ways: OrderedDict[Atom, Atom] = OrderedDict()  # the peer that a publisher's last frame came from
-        self._collected: dict[tuple[Run, Run], Ack] = {}  # until ``COLLECT_S`` have passed
-        self._full: dict[Process, dict[Run, Answer | None]] = {}  # with the publishers that wait for it
+        self._collected: dict[tuple[Incarnation, Incarnation], Ack] = {}  # until ``COLLECT_S`` have passed
+        self._full: dict[Process, dict[Incarnation, Answer | None]] = {}  # with the publishers that wait for it
 
     def came_by(self, publisher: Atom, peer: Atom) -> None:
         put_newest(self._ways, publisher, peer, MAX_NODES)

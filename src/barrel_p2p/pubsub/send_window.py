@@ -30,7 +30,7 @@ from msgspec import Struct, field
 from barrel_p2p.pubsub.history import TICK_S, Held, History
 from barrel_p2p.pubsub.interests import Forgotten
 from barrel_p2p.pubsub.known_topics import Topics, Wanted
-from barrel_p2p.pubsub.messages import FRAME_BYTES, Ack, Addressee, Chunk, Run
+from barrel_p2p.pubsub.messages import FRAME_BYTES, Ack, Addressee, Chunk, Incarnation
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.term.types import Atom
 
@@ -56,15 +56,15 @@ class Joined(Struct, frozen=True):
 
 
 class PathChanged(Struct, frozen=True):
-    """The channel to the node of ``run`` is new, has fallen silent, or answers again."""
+    """The channel to the node of ``incarnation`` is new, has fallen silent, or answers again."""
 
-    run: Run
+    incarnation: Incarnation
 
 
 class Refused(Struct, frozen=True):
     """``chunk`` is too large for the channel to a reader."""
 
-    run: Run
+    incarnation: Incarnation
     chunk: Chunk
 
 
@@ -85,7 +85,7 @@ class CheckPath(Struct, frozen=True):
 class Congested(Struct, frozen=True):
     """Publishers of these topics must wait. None: they may go on."""
 
-    run: Run
+    incarnation: Incarnation
     topics: Topics | None
 
 
@@ -133,7 +133,7 @@ class SendWindow(TableMachine[Event, Action]):
     """
 
     def __init__(
-        self, *, window: int, max_bytes: int, way_to: Callable[[Atom], Way], is_connected: Callable[[Run], bool]
+        self, *, window: int, max_bytes: int, way_to: Callable[[Atom], Way], is_connected: Callable[[Incarnation], bool]
     ) -> None:
         super().__init__()
         self._window = window
@@ -144,7 +144,7 @@ class SendWindow(TableMachine[Event, Action]):
         self.history = History()
         self.progress = 0
         self._awaited = 0  # bytes of the chunks that present readers hold
-        self._readers: dict[Run, _Reader] = {}
+        self._readers: dict[Incarnation, _Reader] = {}
         self._routes: dict[int, list[_Reader]] = {}
         self._in_tree: dict[_Reader, None] = {}  # their next frame is a broadcast
 
@@ -154,8 +154,10 @@ class SendWindow(TableMachine[Event, Action]):
 
     def undelivered(self) -> dict[Atom, int]:
         """How many messages each present or connected node has not acknowledged."""
-        readers = (reader for run, reader in self._readers.items() if reader.present or self._is_connected(run))
-        counts = {reader.topics.run[0]: _messages((*reader.in_flight, *reader.waiting)) for reader in readers}
+        readers = (
+            reader for incarnation, reader in self._readers.items() if reader.present or self._is_connected(incarnation)
+        )
+        counts = {reader.topics.incarnation[0]: _messages((*reader.in_flight, *reader.waiting)) for reader in readers}
         return {name: count for name, count in counts.items() if count}
 
     # --- events -------------------------------------------------------------------------------------------------------
@@ -182,13 +184,13 @@ class SendWindow(TableMachine[Event, Action]):
 
     def _on_wanted(self, event: Wanted) -> None:
         topics, added = event.topics, event.added
-        reader = self._readers.get(topics.run)
+        reader = self._readers.get(topics.incarnation)
         is_known = reader is not None
         if reader is None:
-            if not event.present and not self._is_connected(topics.run):
+            if not event.present and not self._is_connected(topics.incarnation):
                 return  # it may not exist. If it arrives, the history serves it
             reader, added = _Reader(topics), None
-            self._readers[topics.run] = reader
+            self._readers[topics.incarnation] = reader
         old, reader.topics = reader.topics, topics
         if added is None or old != topics:
             self._routes.clear()
@@ -201,7 +203,7 @@ class SendWindow(TableMachine[Event, Action]):
             reader.backlog = reader.bytes if is_known else 0
             self._rewind(reader)
         if reader.congested:
-            self._out.append(Congested(topics.run, topics))
+            self._out.append(Congested(topics.incarnation, topics))
         self._serve_soon(reader)
 
     def _requeue(self, reader: _Reader, added: Collection[int] | None) -> None:
@@ -214,7 +216,7 @@ class SendWindow(TableMachine[Event, Action]):
             self._replace_queue(reader, after)
 
     def _on_forgotten(self, event: Forgotten) -> None:
-        reader = self._readers.pop(event.run, None)
+        reader = self._readers.pop(event.incarnation, None)
         if reader is None:
             return
         self._routes.clear()
@@ -244,7 +246,7 @@ class SendWindow(TableMachine[Event, Action]):
         self._serve_soon(reader)
 
     def _on_path_changed(self, event: PathChanged) -> None:
-        reader = self._readers.get(event.run)
+        reader = self._readers.get(event.incarnation)
         if reader is not None:
             reader.tree_route = "untried"
             if reader.in_flight:
@@ -252,7 +254,7 @@ class SendWindow(TableMachine[Event, Action]):
             self._serve_soon(reader)
 
     def _on_refused(self, event: Refused) -> None:
-        reader = self._readers.get(event.run)
+        reader = self._readers.get(event.incarnation)
         if reader is not None:
             queue = [*reader.in_flight, *reader.waiting]
             self._report(reader, [held for held in queue if held.chunk is event.chunk], "too_large")
@@ -277,7 +279,7 @@ class SendWindow(TableMachine[Event, Action]):
             if reader.stalled % PROBE_TICKS == STALLED_TICKS:
                 overdue.append(reader)
             if reader.stalled >= STALLED_TICKS and self._way(reader) == "direct":
-                self._out.append(CheckPath(reader.topics.run[0]))
+                self._out.append(CheckPath(reader.topics.incarnation[0]))
             self._serve(reader)
         self._probe(overdue)
         if self.history or not self.is_delivered:
@@ -286,7 +288,7 @@ class SendWindow(TableMachine[Event, Action]):
     # --- sending ------------------------------------------------------------------------------------------------------
 
     def _way(self, reader: _Reader) -> Way:
-        return self._way_to(reader.topics.run[0])
+        return self._way_to(reader.topics.incarnation[0])
 
     def _probe(self, readers: list[_Reader]) -> None:
         far: list[Addressee] = []
@@ -335,13 +337,13 @@ class SendWindow(TableMachine[Event, Action]):
             limit = min(limit, self._max_bytes // (4 * len(self._readers)))
         if reader.congested != (reader.present and reader.bytes > limit):
             reader.congested = not reader.congested
-            self._out.append(Congested(reader.topics.run, reader.topics if reader.congested else None))
+            self._out.append(Congested(reader.topics.incarnation, reader.topics if reader.congested else None))
 
     def _find_way(self, reader: _Reader) -> None:
         held = (reader.waiting or reader.in_flight)[0]
         wide = len(self._readers_of(held.key)) > MAX_DIRECT and held.size <= MAX_IN_TREE
         if not wide:
-            self._out.append(CheckPath(reader.topics.run[0]))
+            self._out.append(CheckPath(reader.topics.incarnation[0]))
         if self._way(reader) != "silent":
             if wide:
                 self._in_tree[reader] = None
@@ -429,13 +431,13 @@ class SendWindow(TableMachine[Event, Action]):
 
     def _report(self, reader: _Reader, lost: Iterable[Held], reason: Reason) -> None:
         if count := _messages(lost):
-            self._out.append(Dropped(reader.topics.run[0], count, reason, not reader.has_lost))
+            self._out.append(Dropped(reader.topics.incarnation[0], count, reason, not reader.has_lost))
             reader.has_lost = True
 
 
 def _address(reader: _Reader) -> Addressee:
     topics = reader.topics
-    return Addressee(topics.run, reader.round, reader.after, topics.version, topics.taken_at)
+    return Addressee(topics.incarnation, reader.round, reader.after, topics.version, topics.taken_at)
 
 
 def _fill(queue: Iterable[Held]) -> list[Held]:

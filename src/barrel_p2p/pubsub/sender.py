@@ -16,7 +16,7 @@ from barrel_p2p.process.backpressure.gates import Gate
 from barrel_p2p.pubsub import send_window, wire
 from barrel_p2p.pubsub.chunks import Packer
 from barrel_p2p.pubsub.known_topics import Topics
-from barrel_p2p.pubsub.messages import Frame, Run, key_of
+from barrel_p2p.pubsub.messages import Frame, Incarnation, key_of
 from barrel_p2p.support.machine import Driver
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.types import Atom
@@ -55,7 +55,7 @@ class Sender(Driver):
         context: ServiceContext,
         broadcasts: BroadcastDriver,
         membership: Membership,
-        is_connected: Callable[[Run], bool],
+        is_connected: Callable[[Incarnation], bool],
     ) -> None:
         max_bytes = context.options.send_hard_limit * 3 // 4  # the rest is for frames in channels, and the allocator
         window = min(context.options.send_high_water, max_bytes // 4 + 1)
@@ -69,7 +69,7 @@ class Sender(Driver):
         self._packer = Packer(Codec(max_bytes=(1 << 32) - 1))  # each message was checked against the limits
         self._collects = False
         self._added = False  # in this turn
-        self.congested: dict[Run, tuple[Topics, Gate]] = {}  # until the node's congestion ends
+        self.congested: dict[Incarnation, tuple[Topics, Gate]] = {}  # until the node's congestion ends
         self.flushed_at = context.now()
 
     def add(self, topic: bytes, body: bytes) -> bool:
@@ -128,14 +128,14 @@ class Sender(Driver):
                 self._send(action)
             case send_window.CheckPath(peer):
                 self._membership.paths.check(peer)
-            case send_window.Congested(run, None):
-                self.congested.pop(run)[1].open()
-            case send_window.Congested(run, Topics() as topics):
-                if run in self.congested:  # its topics have changed, so its publishers must check again
-                    self.congested[run][1].open()
+            case send_window.Congested(incarnation, None):
+                self.congested.pop(incarnation)[1].open()
+            case send_window.Congested(incarnation, Topics() as topics):
+                if incarnation in self.congested:  # its topics have changed, so its publishers must check again
+                    self.congested[incarnation][1].open()
                 gate = Gate()
                 gate.closed = True
-                self.congested[run] = (topics, gate)
+                self.congested[incarnation] = (topics, gate)
             case send_window.Dropped(peer, count, reason, first):
                 self._dropped(peer, count, reason, first=first)
 
@@ -145,11 +145,11 @@ class Sender(Driver):
         if action.broadcast:
             self._broadcasts.publish(wire.NAME, wire.of_frame(frame))
             return
-        run = action.to[0].run
+        incarnation = action.to[0].incarnation
         try:
-            context.send(run[0], wire.NAME, wire.of_frame(frame))
+            context.send(incarnation[0], wire.NAME, wire.of_frame(frame))
         except EncodeError:  # the node was not connected when the message was checked
-            self.tell(send_window.Refused(run, action.chunks[0]))
+            self.tell(send_window.Refused(incarnation, action.chunks[0]))
 
     def _dropped(self, peer: Atom, count: int, reason: str, *, first: bool) -> None:
         self._context.telemetry.count(PUBSUB_DROPPED, peer, reason, by=count)

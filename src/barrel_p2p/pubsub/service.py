@@ -33,7 +33,7 @@ from barrel_p2p.pubsub import interests, wire
 from barrel_p2p.pubsub.exported import ExportedTopics
 from barrel_p2p.pubsub.inbox import Arrived
 from barrel_p2p.pubsub.known_topics import PieceReceived, Publishing
-from barrel_p2p.pubsub.messages import Run, key_of
+from barrel_p2p.pubsub.messages import Incarnation, key_of
 from barrel_p2p.pubsub.receiver import Receiver
 from barrel_p2p.pubsub.send_window import Joined, PathChanged
 from barrel_p2p.pubsub.sender import Sender, epoch_ms
@@ -53,8 +53,8 @@ PUBLISHES: Final = 250  # in a time slice: about a millisecond, after which subs
 
 class PubSubService(PeerDriver, NodeService):
     def __init__(self, kernel: Kernel, overlay: Overlay, membership: Membership, early: EarlyMessages) -> None:
-        self._run = (kernel.name, kernel.creation)
-        self._interests = interests.Interests(self._run, self._is_present, self._is_connected)
+        self._incarnation = (kernel.name, kernel.creation)
+        self._interests = interests.Interests(self._incarnation, self._is_present, self._is_connected)
         super().__init__(self._interests, kernel, wire.NAME)
         self._kernel = kernel
         self._overlay = overlay
@@ -196,16 +196,16 @@ class PubSubService(PeerDriver, NodeService):
 
     # --- nodes that come and go ---------------------------------------------------------------------------------------
 
-    def _is_present(self, run: Run) -> bool:
-        name, creation = run
-        peer = self._membership.table[name].run(creation)
+    def _is_present(self, incarnation: Incarnation) -> bool:
+        name, creation = incarnation
+        peer = self._membership.table[name].of_incarnation(creation)
         if peer.state is State.UNKNOWN:  # its first heartbeat may be under way
             return peer.is_connected and peer.is_responsive
         return peer.is_alive and not peer.was_killed
 
-    def _is_connected(self, run: Run) -> bool:
-        name, creation = run
-        return self._membership.table[name].run(creation).is_connected
+    def _is_connected(self, incarnation: Incarnation) -> bool:
+        name, creation = incarnation
+        return self._membership.table[name].of_incarnation(creation).is_connected
 
     def _view_changed(self, what: Notification) -> None:
         match what:
@@ -223,8 +223,8 @@ class PubSubService(PeerDriver, NodeService):
     def _peer_changed(self, change: PeerChanged) -> None:
         peer = change.after
         has_connected = peer.is_connected and not change.before.is_connected
-        is_new_run = peer.creation not in (None, change.before.creation)
-        has_arrived = change.has_arrived or is_new_run
+        is_new_incarnation = peer.creation not in (None, change.before.creation)
+        has_arrived = change.has_arrived or is_new_incarnation
         self.tell(interests.NodeChanged(peer.name, has_arrived, is_dead=peer.state is State.DEAD))
         if peer.creation is not None and (has_connected or peer.path is not change.before.path):
             self._tell_sender(PathChanged((peer.name, peer.creation)))
@@ -249,12 +249,12 @@ class PubSubService(PeerDriver, NodeService):
                         self._trimmer.answered(ack.reader[0], peer, is_client=channel.is_client)
                         if ack.publisher[0] != self._kernel.name:
                             self._receiver.pass_on(ack)
-                        elif ack.publisher == self._run and self._sender and ack.cursor <= self._published:
+                        elif ack.publisher == self._incarnation and self._sender and ack.cursor <= self._published:
                             self._sender.tell(ack)
                 case (Atom() as kind, rows) if kind == wire.INTERESTS:
                     self.tell(interests.Heard(peer, wire.interests_in(rows)))
-                case (Atom() as kind, run, version) if kind == wire.ASK and channel is not None:
-                    self._topics.answer(channel, wire.ask_in(run, version))
+                case (Atom() as kind, incarnation, version) if kind == wire.ASK and channel is not None:
+                    self._topics.answer(channel, wire.ask_in(incarnation, version))
                 case (Atom() as kind, *fields) if kind == wire.PIECE and channel is not None:
                     self._topics.tell(PieceReceived(peer, wire.piece_in(fields)))
                 case _:
@@ -263,7 +263,7 @@ class PubSubService(PeerDriver, NodeService):
             log.debug("a message of %s was dropped, %s: %s", peer, error, Shown(term), extra={"peer": peer})
 
     def _take_frame(self, peer: Atom, fields: list[Any], channel: Channel | None) -> None:
-        frame = wire.frame_in(fields, self._run)
+        frame = wire.frame_in(fields, self._incarnation)
         if channel is not None:
             if frame.publisher != (peer, channel.creation):
                 raise wire.Malformed("claimed publisher is not the peer")

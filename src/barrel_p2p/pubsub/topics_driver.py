@@ -32,9 +32,9 @@ class TopicsDriver(Driver):
     def answer(self, channel: Channel, ask: Ask) -> None:
         """Send the changes that the peer lacks, or else all topics. A peer that gets nothing asks another node."""
         own = self._interests.own
-        topics = self.machine.of(ask.run)
-        if ask.run == own.run:
-            topics = Topics(own.run, own.version, own.taken_at, self._interests.topics)
+        topics = self.machine.of(ask.incarnation)
+        if ask.incarnation == own.incarnation:
+            topics = Topics(own.incarnation, own.version, own.taken_at, self._interests.topics)
         if topics is None or topics.keys is None or topics.version <= ask.version or channel.gate.closed:
             return
         changes = topics.keys.changes_after(ask.version) if ask.version else None
@@ -42,7 +42,7 @@ class TopicsDriver(Driver):
             self._context.send(channel.name, wire.NAME, wire.of_interests(told.interests, changes=True))
         pieces, offset = [] if changes else topics.keys.pieces(), 0
         for number, keys in enumerate(pieces, 1):
-            piece = Piece(ask.run, topics.version, topics.taken_at, offset, keys, number == len(pieces))
+            piece = Piece(ask.incarnation, topics.version, topics.taken_at, offset, keys, number == len(pieces))
             self._context.send(channel.name, wire.NAME, wire.of_piece(piece))
             offset += len(keys)
 
@@ -56,7 +56,7 @@ class TopicsDriver(Driver):
         if not isinstance(action, Request):
             self._changed(action)
         elif (channel := self._context.channel(action.peer)) is None:
-            if action.peer == action.ask.run[0]:  # only a node that knows changes has them in its interest
+            if action.peer == action.ask.incarnation[0]:  # only a node that knows changes has them in its interest
                 self._context.send(action.peer, wire.NAME, wire.of_ask(action.ask), dial=True)
         elif channel.is_python:
             self._context.send(action.peer, wire.NAME, wire.of_ask(action.ask))

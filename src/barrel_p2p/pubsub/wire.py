@@ -1,9 +1,9 @@
-"""The messages of publish/subscribe as terms. A run of a node is ``{Name, Creation}``::
+"""The messages of publish/subscribe as terms. An incarnation of a node is ``{Name, Creation}``::
 
-    {interests, [{Run, Version, TakenAt, Keys | all | many | {Added, Removed}, Border}]}
-    {frame, Run, SentAt, EpochMs, [{Run, Round, After, Version, TakenAt}], [{First, Topic, Times, Data}]}
-    {acks, [{Publisher, Reader, Round, Cursor, Again, Hops}]}
-    {ask, Run, Version}  {piece, Run, Version, TakenAt, Offset, Keys, IsLast}
+    {interests, [{Incarnation, Version, TakenAt, Keys | all | many | {Added, Removed}, Border}]}
+    {frame, Incarnation, SentAt, EpochMs, [{Incarnation, Round, After, Version, TakenAt}], [{First, Topic, Times,
+    Data}]} {acks, [{Publisher, Reader, Round, Cursor, Again, Hops}]} {ask, Incarnation, Version}  {piece, Incarnation,
+    Version, TakenAt, Offset, Keys, IsLast}
 
 They go to the name ``barrel_p2p_topics``. The first two also travel as broadcasts with that tag. The last two, and
 interests with changes, go only to nodes with ``Feature.TOPIC_CHANGES``.
@@ -31,9 +31,9 @@ from barrel_p2p.pubsub.messages import (
     Change,
     Chunk,
     Frame,
+    Incarnation,
     Interest,
     Piece,
-    Run,
 )
 from barrel_p2p.term.node_name import is_node_name
 from barrel_p2p.term.types import Atom
@@ -47,7 +47,7 @@ PIECE: Final = Atom("piece")
 ALL: Final = Atom("all")
 _MANY: Final = Atom("many")
 
-MAX_ITEMS: Final = 2 * MAX_NODES  # of a list. Each node may appear with two runs
+MAX_ITEMS: Final = 2 * MAX_NODES  # of a list. Each node may appear with two incarnations
 
 
 class Malformed(ValueError):
@@ -62,7 +62,7 @@ def of_interests(interests: Sequence[Interest], *, changes: bool = False) -> tup
             return (of.added, of.removed) if of.is_known else _MANY
         return of if isinstance(of, bytes) else ALL
 
-    return (INTERESTS, [(i.run, i.version, i.taken_at, keys(i.keys), i.border) for i in interests])
+    return (INTERESTS, [(i.incarnation, i.version, i.taken_at, keys(i.keys), i.border) for i in interests])
 
 
 def of_ask(ask: Ask) -> tuple[Any, ...]:
@@ -90,32 +90,39 @@ def acks_in(rows: Any) -> list[Ack]:
     return [_ack(row) for row in _list(rows)]
 
 
-def ask_in(run: Any, version: Any) -> Ask:
-    return Ask(_run(run), _number(version))
+def ask_in(incarnation: Any, version: Any) -> Ask:
+    return Ask(_incarnation(incarnation), _number(version))
 
 
 def piece_in(fields: Sequence[Any]) -> Piece:
     match fields:
-        case (run, version, float() as taken_at, offset, keys, bool() as is_last):
-            return Piece(_run(run), _number(version), taken_at, _number(offset), _keys(keys, 2 * MAX_TOPICS), is_last)
+        case (incarnation, version, float() as taken_at, offset, keys, bool() as is_last):
+            return Piece(
+                _incarnation(incarnation),
+                _number(version),
+                taken_at,
+                _number(offset),
+                _keys(keys, 2 * MAX_TOPICS),
+                is_last,
+            )
     raise Malformed("not a piece")
 
 
-def frame_in(fields: Sequence[Any], reader: Run) -> Frame:
+def frame_in(fields: Sequence[Any], reader: Incarnation) -> Frame:
     """Return the frame with only its part for ``reader``, which may be nothing."""
     match fields:
         case (publisher, float() as sent_at, int() as epoch_ms, to, rows):
             ours = [_addressee(row) for row in _list(to) if type(row) is tuple and row[:1] == (reader,)][:1]
             chunks = [_chunk(row) for row in _list(rows)] if ours else []
             if abs(epoch_ms) < 1 << 63 and (len(chunks) < 2 or sum(chunk.size for chunk in chunks) <= FRAME_BYTES):
-                return Frame(_run(publisher), sent_at, epoch_ms, ours, chunks)
+                return Frame(_incarnation(publisher), sent_at, epoch_ms, ours, chunks)
     raise Malformed("not a frame")
 
 
 def _interest(row: Any) -> Interest:
     match row:
-        case (run, version, float() as taken_at, keys, bool() as border):
-            return Interest(_run(run), _number(version), taken_at, _topics(keys), border)
+        case (incarnation, version, float() as taken_at, keys, bool() as border):
+            return Interest(_incarnation(incarnation), _number(version), taken_at, _topics(keys), border)
     raise Malformed("not an interest")
 
 
@@ -136,8 +143,8 @@ def _keys(term: Any, limit: int) -> bytes:
 
 def _addressee(row: Any) -> Addressee:
     match row:
-        case (run, round, after, version, float() as taken_at):
-            return Addressee(run, _number(round), _number(after), _number(version), taken_at)
+        case (incarnation, round, after, version, float() as taken_at):
+            return Addressee(incarnation, _number(round), _number(after), _number(version), taken_at)
     raise Malformed("not an addressee")
 
 
@@ -152,11 +159,13 @@ def _chunk(row: Any) -> Chunk:
 def _ack(row: Any) -> Ack:
     match row:
         case (publisher, reader, round, cursor, bool() as again, hops):
-            return Ack(_run(publisher), _run(reader), _number(round), _number(cursor), again, _number(hops))
+            return Ack(
+                _incarnation(publisher), _incarnation(reader), _number(round), _number(cursor), again, _number(hops)
+            )
     raise Malformed("not an acknowledgement")
 
 
-def _run(term: Any) -> Run:
+def _incarnation(term: Any) -> Incarnation:
     match term:
         case (Atom() as name, creation) if is_node_name(name):
             return (name, _number(creation))

@@ -19,7 +19,7 @@ from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import NameTaken
 from barrel_p2p.membership.erlang.entries import ErlangEntries
-from barrel_p2p.membership.erlang.runs import ErlangRuns
+from barrel_p2p.membership.erlang.incarnations import ErlangIncarnations
 from barrel_p2p.membership.joining.early_messages import EarlyMessages
 from barrel_p2p.membership.peer import PeerChanged
 from barrel_p2p.membership.reaper import Reaper
@@ -99,7 +99,7 @@ class RegistryService(PeerListener, NodeService):
             context.name,
             context.wall_ms(),
             alive=membership.table.alive,
-            runs=membership,
+            incarnations=membership,
             clock=replication.clock,
             share=share,
         )
@@ -129,13 +129,13 @@ class RegistryService(PeerListener, NodeService):
         self.has_withdrawn = False
         self.stopped = asyncio.Event()
         self.metadata = Metadata(context, self.lookup)
-        self._runs = ErlangRuns(
+        self._incarnations = ErlangIncarnations(
             context, self.state.entries, self._replica.write, membership, _erlang_services, needs_channel=True
         )
         membership.watch(self._peer_changed)
         self._reaper = Reaper(context, self.state.entries, self._replica.write, membership)
         self._erlang_entries = ErlangEntries(
-            context, self.state.entries, membership, ERLANG_SERVER, clears_former_run=True
+            context, self.state.entries, membership, ERLANG_SERVER, clears_former_incarnation=True
         )
         context.listen(self)
 
@@ -483,7 +483,7 @@ class RegistryService(PeerListener, NodeService):
         self.search.stop()
         self._reaper.stop()
         self._tellings.close()
-        await self._runs.stop()
+        await self._incarnations.stop()
         await self._erlang_entries.stop()
 
 

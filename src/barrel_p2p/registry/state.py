@@ -16,7 +16,7 @@ from typing import Any, Final
 from msgspec import Struct, field
 
 from barrel_p2p.errors import EncodeError, NameTaken
-from barrel_p2p.membership.owned_map import RAISE_LIMIT, Alive, NodeOperation, OwnedMap, Runs
+from barrel_p2p.membership.owned_map import RAISE_LIMIT, Alive, Incarnations, NodeOperation, OwnedMap
 from barrel_p2p.options import MAX_SHARE_BYTES
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import Entry
@@ -144,7 +144,7 @@ class RegistryState:
         wall_ms: int,
         *,
         alive: Alive | None = None,
-        runs: Runs | None = None,
+        incarnations: Incarnations | None = None,
         clock: Clock | None = None,
         share: int = MAX_SHARE_BYTES,
     ) -> None:
@@ -156,7 +156,7 @@ class RegistryState:
             is_valid=_is_service,
             pid_of=lambda entry: entry.value[2],
             alive=alive,
-            runs=runs,
+            incarnations=incarnations,
             clock=clock,
             share=share,
         )

@@ -89,6 +89,6 @@ class Clock:
             self.last = remote
 
     def restore(self, stamp: int) -> None:
-        """Stamp above ``stamp``, which is one of our own from an earlier run."""
+        """Stamp above ``stamp``, which is one of our own from an earlier incarnation."""
         if stamp > self.last and stamp >> 32 <= MAX_WALL_MS:
             self.last = stamp

@@ -17,7 +17,8 @@ They begin as a node's statement about its own writes, and that statement could 
   cover that, without any message.
 - The node starts from an old file, and has written elsewhere since. So its span ends where the file ends until the copy
   has caught up. And the removal of an own value always leaves a tombstone here. A missing value above all collected
-  tombstones is therefore one that the file lacks. The node takes it, and withdraws its statement about earlier runs.
+  tombstones is therefore one that the file lacks. The node takes it, and withdraws its statement about earlier
+  incarnations.
 - The node has no file, and its clock was set back by more than the margin. As soon as it hears how far others have
   seen its writes, it stamps above that time, and writes again what it has written since its start.
 
@@ -65,7 +66,7 @@ HARD_HORIZONS: Final = 24  # a day by default; nodes are rarely away for longer
 MAX_TOMBSTONES: Final = 0.25  # of a map's entries and bytes
 MAX_ENTRIES: Final = 1_000_000  # some 300 MB with small keys and values
 MARGIN_MS: Final = 3_600_000  # by which our stamps stay below the limit of other nodes, whose clocks may be behind ours
-OVERLAP_MS: Final = 2 * MAX_AHEAD_MS  # of two runs: stamps follow a fast clock, and a clock is set back as far
+OVERLAP_MS: Final = 2 * MAX_AHEAD_MS  # of two incarnations: stamps follow a fast clock, and a clock is set back as far
 MAX_REWRITES: Final = 16  # one for each node that knows a later time
 RECENT_MS: Final = 3_600_000  # after our start; by then we have met a node that knows
 MAX_RECENT: Final = 10_000  # keys

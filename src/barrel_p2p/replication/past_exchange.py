@@ -68,7 +68,7 @@ class PastExchange:
         return peer
 
     def peer_up(self, peer: Atom) -> None:
-        """The peer may be a new run, with another past."""
+        """The peer may be a new incarnation, with another past."""
         self._peers.pop(peer, None)
 
     def peer_down(self, peer: Atom, now: float) -> None:

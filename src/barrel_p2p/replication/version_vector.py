@@ -16,9 +16,9 @@ arrival of s doesn't prove that nothing before s is missing. There are two proof
   If there is a gap between the two spans, the later one is kept: a node may not know what it wrote before it lost its
   memory.
 
-The stamps of two runs of a node can overlap: the first run has followed a clock that is ahead, or its own clock was set
-back. The second run then writes into the end of the first one's span, and lacks the writes at the start of its own.
-So only the *core* of a span is a proof, which is the span without a margin at each end.
+The stamps of two incarnations of a node can overlap: the first incarnation has followed a clock that is ahead, or its
+own clock was set back. The second run then writes into the end of the first one's span, and lacks the writes at the
+start of its own. So only the *core* of a span is a proof, which is the span without a margin at each end.
 
 A tombstone is *stable* when the core of every known writer has passed it. Every value that it could remove has then
 been seen, so it may be collected. Some writers hold this up: one that fell silent, one that started a short while ago,
@@ -53,7 +53,7 @@ Row = tuple[Atom, Span, int]  # a writer with its span, which may be ``NOTHING``
 
 
 class VersionVector:
-    """``margin`` is the difference of stamps by which two runs of a node may overlap.
+    """``margin`` is the difference of stamps by which two incarnations of a node may overlap.
 
     A row ends with ``discard``, or when ``MAX_WRITERS`` is reached. Until then its writer is in one of three places.
 

@@ -125,7 +125,7 @@ class IdentifiedStore(Store):
         """Return the identity. The first call gives the store one."""
 
     def leave_old_place(self) -> None:
-        """An earlier run has found ``Identity.has_left_old_place``, so the store needn't look there again."""
+        """An earlier incarnation has found ``Identity.has_left_old_place``, so the store needn't look there again."""
 
 
 def unavailable(text: str) -> StateUnavailable:

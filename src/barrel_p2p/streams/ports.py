@@ -50,7 +50,7 @@ class Offer:
 
 
 class Ports:
-    """The tunnels of one run of a node.
+    """The tunnels of one incarnation of a node.
 
     Those of forwarded ports and sockets are tasks, and no processes. So they still work while the processes of a
     stopping node terminate, and perhaps save their states through them.

@@ -88,7 +88,7 @@ class StreamStatistics:
 
 
 class _Run:
-    """The local streams and the tunnels of one run of a node. They end when the node has stopped."""
+    """The local streams and the tunnels of one incarnation of a node. They end when the node has stopped."""
 
     def __init__(self, kernel: Kernel) -> None:
         self.runtime: Final = kernel.runtime

@@ -55,9 +55,9 @@ def test_a_stop_notice_or_a_later_run_ends_a_run():
     ann = Observer()
     ann.hear(BOB, 7)
     ann.evidence.connected(BOB, 8, 0.0, is_client=False)
-    assert ann.table[BOB].run(7).state is State.ENDED and ann.table[BOB].is_member
+    assert ann.table[BOB].of_incarnation(7).state is State.ENDED and ann.table[BOB].is_member
     ann.hear(BOB, 8, lease_ms=0)
-    assert ann.table[BOB].run(8).state is State.ENDED
+    assert ann.table[BOB].of_incarnation(8).state is State.ENDED
 
 
 def test_a_closed_port_says_nothing_about_the_next_run():

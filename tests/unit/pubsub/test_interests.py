@@ -76,6 +76,8 @@ def test_absent_nodes_make_room_and_are_forgotten() -> None:
     alice.absent.add(DAVE)
     alice.tell(Heard(BOB, [Interest((DAVE, run), 1, 0.0, PRICES) for run in range(MAX_NODES + 5)]))
     alice.tell(Heard(BOB, [Interest((BOB, 1), 1, 0.0, PRICES)]))
-    assert len(alice.machine.all()) == MAX_NODES and (BOB, 1) in [known.interest.run for known in alice.machine.all()]
+    assert len(alice.machine.all()) == MAX_NODES and (BOB, 1) in [
+        known.interest.incarnation for known in alice.machine.all()
+    ]
     alice.tell(NodeChanged(DAVE, False), seconds=interests.FORGET_S)
-    assert [known.interest.run for known in alice.machine.all()] == [(BOB, 1)]
+    assert [known.interest.incarnation for known in alice.machine.all()] == [(BOB, 1)]

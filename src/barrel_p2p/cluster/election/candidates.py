@@ -28,7 +28,7 @@ from msgspec import Struct
 
 from barrel_p2p.cluster.election.tokens import is_plausible
 from barrel_p2p.errors import NameTaken
-from barrel_p2p.membership.owned_map import Alive, OwnedMap, Runs
+from barrel_p2p.membership.owned_map import Alive, Incarnations, OwnedMap
 from barrel_p2p.replication import hlc
 from barrel_p2p.replication.crdt import Applied
 from barrel_p2p.replication.entry import Entry
@@ -140,7 +140,7 @@ class Candidates:
         *,
         clock: hlc.Clock,
         alive: Alive | None = None,
-        runs: Runs | None = None,
+        incarnations: Incarnations | None = None,
         has_quorum: Callable[[Any], bool] = lambda _: False,
     ) -> None:
         self.entries: Final = OwnedMap(
@@ -149,7 +149,7 @@ class Candidates:
             is_valid=_is_candidacy,
             pid_of=lambda entry: entry.value[0],
             alive=alive,
-            runs=runs,
+            incarnations=incarnations,
             clock=clock,
             defends=lambda name: term_key(name) in self._campaigns or has_quorum(name),
             max_entries=MAX_CANDIDATES,

@@ -21,7 +21,7 @@ from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.distribution.peer_driver import PeerDriver
 from barrel_p2p.errors import NameTaken
 from barrel_p2p.membership.erlang.entries import ErlangEntries
-from barrel_p2p.membership.erlang.runs import ErlangRuns
+from barrel_p2p.membership.erlang.incarnations import ErlangIncarnations
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.peer import OnLease
 from barrel_p2p.membership.reaper import Reaper
@@ -88,7 +88,7 @@ class ElectionService(NodeService):
             context.name,
             context.wall_ms(),
             alive=membership.table.alive,
-            runs=membership,
+            incarnations=membership,
             clock=replication.clock,
             has_quorum=lambda name: self._votes.fence(name) is not None,
         )
@@ -96,7 +96,9 @@ class ElectionService(NodeService):
             CANDIDATES, self.state, notify=self._changed, slices=candidates.candidate_slices, tells_erlang=True
         )
         self._votes = VotesDriver(context, overlay, replication, membership, self)
-        self._runs = ErlangRuns(context, self.state.entries, self._replica.write, membership, _erlang_candidates)
+        self._incarnations = ErlangIncarnations(
+            context, self.state.entries, self._replica.write, membership, _erlang_candidates
+        )
         self._reaper = Reaper(context, self.state.entries, self._replica.write, membership)
         self._erlang_entries = ErlangEntries(context, self.state.entries, membership, ERLANG_SERVER)
 
@@ -264,7 +266,7 @@ class ElectionService(NodeService):
         self._settling.close()
         self._reaper.stop()
         self._votes.stop()
-        await self._runs.stop()
+        await self._incarnations.stop()
         await self._erlang_entries.stop()
         await self.tokens.close()
 

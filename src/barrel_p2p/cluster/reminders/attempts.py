@@ -71,7 +71,7 @@ async def as_attempt(number: int, handler: Awaitable[Any]) -> Any:
 
 
 def runner_id(context: ServiceContext) -> int:
-    """A number that stands for this run of the node in its markers. It is never 0."""
+    """A number that stands for this incarnation of the node in its markers. It is never 0."""
     return key_hash(term_key((context.name, context.creation))) >> 16 | 1
 
 

@@ -86,8 +86,8 @@ class Carrier(ABC):
 
     @abstractmethod
     async def prepare(self) -> int:
-        """Take hold of keys, ports and whatever else may be refused. Return the creation, which tells this run of the
-        node from earlier ones."""
+        """Take hold of keys, ports and whatever else may be refused. Return the creation, which tells this
+        incarnation of the node from earlier ones."""
 
     @abstractmethod
     async def start(self, creation: int, owner: HandshakeOwner, make_channel: MakeChannel) -> Address:

@@ -489,7 +489,7 @@ def _naming(name: Atom, error: BarrelError) -> BarrelError:
 
 
 def _comes_from_elsewhere(accepting: Accepting, channel: Channel) -> bool:
-    """Whether a peer that we dialled opens a connection from another address, in the same run of its node."""
+    """Whether a peer that we dialled opens a connection from another address, in the same incarnation of its node."""
     connection = channel.connection
     return (
         isinstance(connection, QuicConnection)

@@ -127,7 +127,7 @@ class Connected(Struct, frozen=True):
     """Both sides have proven the cookie, and messages may flow.
 
     ``chosen`` are the flags that both sides offer. ``announced`` is None if the peer announced nothing.
-    ``started_by`` is a time of our clock at which the peer's run had begun, if it has told its uptime.
+    ``started_by`` is a time of our clock at which the peer's incarnation had begun, if it has told its uptime.
     """
 
     peer: Atom

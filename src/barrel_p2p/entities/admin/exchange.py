@@ -58,7 +58,7 @@ class Exchange(PeerListener):
         self._members = membership.table
         self._check = check
         self._perform = perform
-        # An answer to an earlier run of this node fits no request.
+        # An answer to an earlier incarnation of this node fits no request.
         self._asked = PendingRequests[Atom, asyncio.Future[wire.Result | BarrelError]](context.creation << 30)
         self._served = Tasks(context.runtime.loop)
         self._watches = Tasks(context.runtime.loop)  # of asked peers that may be gone

@@ -76,7 +76,7 @@ class StateAdmin(NodeService):
     async def choose_host(
         self, kind: str, through: str | None, *, without: Collection[tuple[Atom, int | None]] = ()
     ) -> Atom:
-        """``without`` has hosts with their creations. A later run of such a host may be chosen."""
+        """``without`` has hosts with their creations. A later incarnation of such a host may be chosen."""
         if not isinstance(kind, str) or not 0 < len(kind) <= 100:
             raise ValueError(f"the kind of an entity is a text of 1 to 100 characters, not {kind!r:.200}")
         if through is not None:

@@ -220,7 +220,7 @@ class Inventory(Struct, frozen=True):
         maps: The persistent maps that are open on the node.
         closed_maps: Those that only have a file there.
         deleted_maps: Those that the program has deleted there, each with other holders. 0.13.0 sends none.
-        unreached: The node's contacts and former members, if it has never met a member in this run. Likewise.
+        unreached: The node's contacts and former members, if it has never met a member in this incarnation. Likewise.
     """
 
     is_ready: bool

@@ -73,7 +73,8 @@ class Acks:
         self._send = send
         self._waiting: dict[Hashable, _Waiting] = {}
         self._unsent: dict[tuple[str, Atom], _Message] = {}  # by kind and host, until the message is sent
-        self._unconfirmed = PendingRequests[Atom, _Message](context.creation << 32)  # unlike those of earlier runs
+        # The numbers differ from those of earlier incarnations.
+        self._unconfirmed = PendingRequests[Atom, _Message](context.creation << 32)
         self._timers = Timers(context)
 
     async def finish(self) -> None:

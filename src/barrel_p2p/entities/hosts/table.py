@@ -144,7 +144,7 @@ class HostTable:
         return bool(self._registry.state.entries.of_node(node))
 
     def _is_down(self, peer: Peer, creation: int) -> bool:
-        return peer.run(creation).has_closed_port or self._is_unreached(peer)
+        return peer.of_incarnation(creation).has_closed_port or self._is_unreached(peer)
 
     def _is_unreached(self, peer: Peer) -> bool:
         """The registry of a new node shows hosts that died before it came, while it waits for their first leases."""

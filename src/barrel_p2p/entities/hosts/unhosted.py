@@ -52,7 +52,7 @@ class UnhostedKinds:
         self._known = known
         self._has_host = has_host
         self._files: list[str] = []  # in ``FOLDER``. A later one belongs to a kind that this node hosts.
-        self._was_hosted: set[str] = set()  # These known kinds have had a host in this run.
+        self._was_hosted: set[str] = set()  # These known kinds have had a host in this incarnation.
         self._absences: dict[str, Absence] = {}  # An entry ends with a new host, or with its file.
         self._timers = Timers(context)
         self._tasks = Tasks(context.runtime.loop)

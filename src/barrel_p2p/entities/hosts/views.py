@@ -144,7 +144,7 @@ class Views:
         # An entry stays until the next ``set_hosts``.
         self._hosts: dict[Atom, int] = {}  # The living hosts have their creations here.
         self._is_complete = False
-        # An entry stays until that run is no living host any more.
+        # An entry stays until that incarnation is no living host any more.
         self._stopped: dict[Atom, int] = {}  # These hosts have sent a stop notice, and may still be in ``_hosts``.
         self.peers: dict[Atom, _Peer] = {}  # until the peer is no living host any more
         self.leaves = False

@@ -167,7 +167,7 @@ class StateStore:
         return self.embedded is None or self.embedded.has_saved
 
     def why_not_lasting(self) -> str | None:
-        """Say why a state that is saved now would end with this run of its hosts."""
+        """Say why a state that is saved now would end with this incarnation of its hosts."""
         if not self.context.is_client or self.embedded is None or not self.embedded.has_only_clients:
             return None
         return (

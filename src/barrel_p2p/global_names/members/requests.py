@@ -63,7 +63,8 @@ class Requests(PeerListener):
         self._membership = membership
         self._serve = serve
         self._name = Atom(feature.value)
-        self._waiting = PendingRequests[Atom, _Request](context.creation << 32)  # no reply to an earlier run matches
+        # No reply to an earlier incarnation matches.
+        self._waiting = PendingRequests[Atom, _Request](context.creation << 32)
         self._tasks = Tasks(context.runtime.loop)
         self._stopped = False
         context.serve(self._name, self._received)

@@ -143,11 +143,11 @@ class Waves:
         return self._spread(wave, question, [])
 
     def is_gone(self, node: Atom, creation: int | None = None) -> bool:
-        """Whether a run of a node is known to have ended. By default it is the latest known run."""
+        """Whether an incarnation of a node is known to have ended. By default it is the latest known incarnation."""
         peer = self._table[node]
         if creation is None:
             return peer.creation is None or self._table.is_gone(peer)
-        return self._table.is_gone(peer.run(creation))
+        return self._table.is_gone(peer.of_incarnation(creation))
 
     def stop(self) -> None:
         self._timers.close()

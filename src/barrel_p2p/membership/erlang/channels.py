@@ -59,7 +59,7 @@ class ErlangChannels(PeerListener, NodeService):
 
     def _lease_changed(self, change: NodeAlive | NodeDead) -> None:
         if isinstance(change, NodeAlive):
-            self._dials.cancel(change.node)  # a retry for its former run
+            self._dials.cancel(change.node)  # a retry for its former incarnation
             self._dial_later(change.node, DIAL_AFTER_S)
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:

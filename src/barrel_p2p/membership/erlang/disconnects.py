@@ -1,13 +1,14 @@
-"""Makes nodes of the Erlang library drop their channels to a killed run, or to a Python node whose machine has failed.
+"""Makes nodes of the Erlang library drop their channels to a Python node that was killed, or whose machine has failed.
 
 They ignore a closed port and the tick time. So their monitors would stay silent, and their calls would time out, for
-five minutes. That also holds if the node has restarted, unless the new run dials them.
+five minutes. That also holds if the node has restarted, unless the new incarnation dials them.
 
 A node becomes a *suspect* when this node loses its channel or its lease. Each connected Erlang node then drops its own
 channel to the suspect only if all of this holds:
 
 1. A call on that channel gets no answer.
-2. The run has ended: its port is closed, its machine has failed, or the present run says that it lacks the channel.
+2. The incarnation has ended: its port is closed, its machine has failed, or the present incarnation says that it lacks
+the channel.
 3. The channel is still the one that was tried.
 
 The end of a lease alone is no proof. That node may only be busy, and it would not notice the disconnect for a minute.
@@ -43,7 +44,7 @@ MAX_SUSPECTS: Final = 256
 
 
 class _Suspect(Struct):
-    """``has_failed``: This node has seen the last run that it knows end at a closed port, or lose its machine."""
+    """``has_failed``: The last known incarnation has ended at a closed port, or has lost its machine."""
 
     since: float
     has_failed: bool
@@ -92,7 +93,7 @@ class ErlangDisconnects(PeerListener, NodeService):
         return channel.close_kind == "unreachable"
 
     def _may_have_restarted(self, channel: Channel, reason: DownReason) -> bool:
-        """A new run resets the channel, or replaces it. Only a Python node closes its channels in good order."""
+        """A new incarnation resets or replaces the channel. Only a Python node closes its channels in good order."""
         if self._erlang_has_ticks or reason == "disconnect":
             return False
         return channel.close_kind == "reset" or _is_erlang(channel)
@@ -110,7 +111,7 @@ class ErlangDisconnects(PeerListener, NodeService):
             self._suspect(peer.name, has_failed=False)
 
     def _has_returned(self, node: Atom) -> None:
-        """The new run may be busy, so its silence proves nothing."""
+        """The new incarnation may be busy, so its silence proves nothing."""
         if node in self._suspects:
             self._suspects[node].has_failed = False
 
@@ -171,7 +172,7 @@ class ErlangDisconnects(PeerListener, NodeService):
         return None
 
     async def _lacks_channel(self, node: Atom, erlang: Atom) -> bool:
-        """Ask the present run of a node, and dial it if necessary. A node that is only silent may have the channel."""
+        """Ask the present incarnation, and dial it if necessary. A node that is only silent may have the channel."""
         try:
             # A call that waited for a failed dial would be logged as a lost message of the program.
             if self._context.channel(node) is None and not await self._context.ping(node, TIMEOUT_S):

@@ -6,8 +6,8 @@ be final, because an Erlang node never writes an entry again. So this node casts
 Only this node may be cut off from the owner. So an Erlang node is told only once the owner's lease has ended there too.
 
 An Erlang node also forgets the tombstones of a neighbour that it loses. It then accepts the old entries again, from a
-node that hasn't yet heard of their end. So a node that has passed on the entries of a run repeats their tombstones
-when that run ends.
+node that hasn't yet heard of their end. So a node that has passed on the entries of an incarnation repeats their
+tombstones when that incarnation ends.
 """
 
 from __future__ import annotations
@@ -59,8 +59,8 @@ class ErlangEntries:
     """Keeps the copy of ``entries`` on each Erlang member in step with the leases. ``server`` has that copy.
 
     Args:
-        clears_former_run: Whether Erlang nodes never send back the entries of other nodes. This node then can't learn
-            what its former run has left there, so it replaces all its entries on each of them once.
+        clears_former_incarnation: Whether Erlang nodes never send back the entries of other nodes. This node then can't
+            learn what its former incarnation has left there, so it replaces all its entries on each of them once.
     """
 
     def __init__(
@@ -70,13 +70,13 @@ class ErlangEntries:
         membership: Membership,
         server: Atom,
         *,
-        clears_former_run: bool = False,
+        clears_former_incarnation: bool = False,
     ) -> None:
         self._context = context
         self._entries = entries
         self._table = membership.table
         self._server = server
-        self._clears_former_run = clears_former_run and not has_ephemeral_name(context.name)
+        self._clears_former_incarnation = clears_former_incarnation and not has_ephemeral_name(context.name)
         self._cleared: dict[Atom, None] = {}  # Erlang nodes. An entry ends as the oldest of too many.
         self._copies: dict[Atom, _Copy] = {}  # until the task of the member ends
         #: For Erlang nodes that connect later. An entry ends as the oldest of too many, and its tombstones expire.
@@ -93,10 +93,10 @@ class ErlangEntries:
             for copy in self._copies.values():
                 copy.restored.discard(change.node)
                 copy.outdated.set()
-        if change.run is not None and change.node in self._entries.told_to_erlang:
-            self._run_ended(change.node)
+        if change.incarnation_change is not None and change.node in self._entries.told_to_erlang:
+            self._incarnation_ended(change.node)
 
-    def _run_ended(self, node: Atom) -> None:
+    def _incarnation_ended(self, node: Atom) -> None:
         self._entries.told_to_erlang.remove(node)
         put_newest(self._ended, node, None, MAX_REMEMBERED)
         for copy in self._copies.values():
@@ -104,7 +104,7 @@ class ErlangEntries:
             copy.outdated.set()
 
     def _disconnected(self, member: Atom, node: Atom) -> None:
-        """With the channel to a former run, the Erlang node has dropped the entries of the new run too."""
+        """With the channel to a former incarnation, the Erlang node has dropped the entries of the new one too."""
         copy = self._copies.get(member)
         if copy is not None:
             copy.restored.discard(node)
@@ -115,8 +115,8 @@ class ErlangEntries:
         copy = self._copies[member] = _Copy(ended=self._ended.copy())
         retry_s: float | None = None
         try:
-            if self._clears_former_run and member not in self._cleared:
-                self._clear_former_run(member)
+            if self._clears_former_incarnation and member not in self._cleared:
+                self._clear_former_incarnation(member)
             while True:
                 await self._context.sleep(SETTLE_S)
                 copy.outdated.clear()
@@ -130,8 +130,8 @@ class ErlangEntries:
             if self._copies.get(member) is copy:
                 del self._copies[member]
 
-    def _clear_former_run(self, member: Atom) -> None:
-        """The Python nodes that knew the former run's entries may all have ended too."""
+    def _clear_former_incarnation(self, member: Atom) -> None:
+        """The Python nodes that knew the former incarnation's entries may all have ended too."""
         with suppress(BarrelError):  # The channel has overflowed, and the next one tries again.
             self._cast(member, (REMOVE_NODE, self._context.name))
             for delta in self._entries.own_entries():
@@ -163,7 +163,7 @@ class ErlangEntries:
         return not unreaped
 
     def _restore_living(self, member: Atom, copy: _Copy) -> bool:
-        """Entries stay hidden until their node has said that they are not those of a former run."""
+        """Entries stay hidden until their node has said that they are not those of a former incarnation."""
         owners = [peer.name for peer in self._table if peer.runs_erlang and peer.name != member]
         for owner in owners:
             if owner not in copy.restored and not self._entries.is_hidden(owner):

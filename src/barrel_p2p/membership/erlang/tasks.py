@@ -17,7 +17,7 @@ from barrel_p2p.term.types import Atom
 class ErlangTasks:
     """Starts ``work(node)`` when a connected Erlang node meets ``condition``. By default, it must have a lease.
 
-    The task is cancelled when the channel or the condition ends. So a task never spans two runs of its node.
+    The task is cancelled when the channel or the condition ends. So a task never spans two incarnations of its node.
     """
 
     def __init__(

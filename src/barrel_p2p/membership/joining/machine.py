@@ -125,7 +125,7 @@ class Joining(TableMachine[events.Event, events.Action]):
 
     @property
     def is_alone(self) -> bool:
-        """Whether this run has never met a member."""
+        """Whether this incarnation has never met a member."""
         return self._alone
 
     @property
@@ -251,7 +251,7 @@ class Joining(TableMachine[events.Event, events.Action]):
             return
         contact.state, contact.since, contact.step = event.failure, self._now, "done"
         if self._is_seed and not self._pinned and event.failure in ("closed", "refuses"):
-            self._forget(event.peer)  # its next run finds the seed by itself
+            self._forget(event.peer)  # its next incarnation finds the seed by itself
 
     def _link(self) -> None:
         """Ask one peer at a time. A link may cost another node its place, and one link merges two clusters."""

@@ -107,7 +107,7 @@ class JoiningService(Driver, PeerListener, NodeService):
 
     @property
     def absent_contacts(self) -> list[str]:
-        """The contacts that have not been members of this node's cluster in this run. A seed has none.
+        """The contacts that have not been members of this node's cluster in this incarnation. A seed has none.
 
         A ``dns:`` or ``srv:`` contact stands for itself until a lookup has returned names, and while it is unanswered.
         """
@@ -115,7 +115,7 @@ class JoiningService(Driver, PeerListener, NodeService):
 
     @property
     def unreached_peers(self) -> list[str]:
-        """The other contacts and the former members, unless this run has met any member."""
+        """The other contacts and the former members, unless this incarnation has met any member."""
         if not self._machine.is_alone:
             return []
         former = [member.name for member in self._remembered.former if member.name != self._kernel.name]
@@ -129,7 +129,7 @@ class JoiningService(Driver, PeerListener, NodeService):
 
     @property
     def met_contacts(self) -> list[str]:
-        """The contacts that have been members of this node's cluster in this run."""
+        """The contacts that have been members of this node's cluster in this incarnation."""
         return self._machine.met_contacts
 
     @property

@@ -86,7 +86,7 @@ class JoinStatus(PeerListener):
             on, even while it is still ``JOINING`` its other contacts. A connected Erlang node counts as a member,
             because stock Erlang has no membership. A member stays attached.
         has_contacts: Whether ``contact_nodes`` names another node.
-        has_had_neighbour: Whether any node has been its neighbour in this run.
+        has_had_neighbour: Whether any node has been its neighbour in this incarnation.
         isolations: How often this client has lost its last neighbour.
     """
 

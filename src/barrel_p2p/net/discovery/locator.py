@@ -34,10 +34,10 @@ Discover = Callable[[Atom], Awaitable[Found]]
 
 
 class Lease(Struct, frozen=True):
-    """What the cluster has told of a node's latest run.
+    """What the cluster has told of a node's latest incarnation.
 
     Attributes:
-        is_doubtful: The node counts as dead, or a dial has failed. Its next run may listen at the usual port.
+        is_doubtful: The node counts as dead, or a dial has failed. Its next incarnation may listen at the usual port.
     """
 
     creation: int | None = None
@@ -74,11 +74,12 @@ class Locator:
         self.given_source = Source.GIVEN
         self._options = options
         self._given = given
-        self._given_for: dict[Atom, int] = {}  # the run that ``connect`` has reached. It stays as long as the address.
+        # The incarnation that ``connect`` has reached. It stays as long as the address..
+        self._given_for: dict[Atom, int] = {}
         self._resolve = resolve
 
     def record_incarnation(self, name: Atom, creation: int) -> None:
-        """Record which run of a node is meant by the address that ``connect`` was given."""
+        """Record which incarnation of a node is meant by the address that ``connect`` was given."""
         self._given_for[name] = creation
 
     async def lookup(self, name: Atom, discover: Discover) -> Found:

@@ -22,9 +22,9 @@ _BROADCAST: Final = IPv4Address("255.255.255.255")
 
 
 class Stated(Struct, frozen=True, order=True, gc=False):
-    """Where one run of a node says that it listens. It is only a place to dial: the node must prove its key there.
+    """The address that one incarnation of a node announces. A node that is dialled there must still prove its key.
 
-    Of two statements about one run, the greater one counts, in whichever order they arrive.
+    Of two statements about one incarnation, the greater one counts, in whichever order they arrive.
 
     Attributes:
         version: 0 at first. A later statement has the number of the node's next heartbeat.

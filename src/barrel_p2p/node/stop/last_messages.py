@@ -123,7 +123,7 @@ def _recipients(kernel: Kernel, membership: Membership) -> list[Atom]:
 def _has_died(peer: Peer) -> bool:
     """The lease alone doesn't tell, because a node that has left the cluster still takes messages.
 
-    A run that has sent its stop notice has no processes, and may be waiting for ours.
+    An incarnation that has sent its stop notice has no processes, and may be waiting for ours.
     """
     if peer.state is State.ENDED and peer.creation == peer.lease_creation:
         return True

@@ -75,7 +75,7 @@ class Step(Struct, frozen=True):
 
 
 class StopSteps:
-    """The stop of one run of a node. Its deadline begins with the first step."""
+    """The stop of one incarnation of a node. Its deadline begins with the first step."""
 
     def __init__(self, kernel: Kernel, services: Services, streams: Streams, blocks: TaskProcesses) -> None:
         self._kernel = kernel

@@ -24,8 +24,8 @@ Differences from the paper, none of which an Erlang node notices:
   asked again only if it has announced again or reconnected. Nobody else is asked while its answers keep arriving.
 - A new Python neighbour gets the ids of recent broadcasts. While a link is replaced, neither end can announce anything
   to the other. So a node that is cut off for some seconds misses nothing. The ids go back only to the start
-  of the neighbour's run, because its former run may have had the earlier broadcasts. For the same reason, a late
-  payload doesn't go to a run that has begun since its first announcement.
+  of the neighbour's incarnation, because its former incarnation may have had the earlier broadcasts. For the same
+  reason, a late payload doesn't go to an incarnation that has begun since its first announcement.
 - The origin of a broadcast sends the payload to a member even if all are lazy. It may stop before anybody asks.
 - A client is a leaf. It sends its own broadcasts to one member, and announces all else. So it closes no ring, and no
   link between members is pruned in its favour.
@@ -153,7 +153,8 @@ class Plumtree(TableMachine[Event, Action]):
     """The broadcasts of one node.
 
     Args:
-        is_idempotent: Whether the broadcasts of a tag merge into a state, so a node's later run may get them again.
+        is_idempotent: Whether the broadcasts of a tag merge into a state, so a node's later incarnation may get them
+            again.
     """
 
     def __init__(
@@ -173,7 +174,7 @@ class Plumtree(TableMachine[Event, Action]):
         self._is_idempotent = is_idempotent
         self._has_joined = False
         # An entry stays until the neighbour leaves.
-        self._known_since: dict[str, float] = {}  # the start of each neighbour's run, as in ``PeerUp``
+        self._known_since: dict[str, float] = {}  # the start of each neighbour's incarnation, as in ``PeerUp``
         # An entry stays until the neighbour leaves.
         self._answered_at: dict[str, float] = {}  # when each neighbour last sent a payload that we may have requested
         self._clients: set[str] = set()  # among the neighbours, until they leave

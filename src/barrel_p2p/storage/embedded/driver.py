@@ -70,7 +70,7 @@ class RosterDriver(Driver):
             rng=context.rng,
             wall_ms=context.wall_ms,
             has_lease=lambda name: members.alive(Atom(name)),
-            has_ended=lambda name, creation: members[Atom(name)].run(creation).was_killed,
+            has_ended=lambda name, creation: members[Atom(name)].of_incarnation(creation).was_killed,
         )
         super().__init__(self.machine, context)
         self.context = context

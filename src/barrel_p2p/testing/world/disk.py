@@ -207,7 +207,7 @@ class _Files:
 
 
 class SimulatedDisk(Checkpoints):
-    """The ``Disk`` of one run of a node. It also makes the checkpoints of its stores."""
+    """The ``Disk`` of one incarnation of a node. It also makes the checkpoints of its stores."""
 
     def __init__(self, drive: Drive) -> None:
         super().__init__()

@@ -19,7 +19,7 @@ from barrel_p2p.testing.world.links import Links
 
 
 class SimulatedEnvironment:
-    """The ``Environment`` of one run of a node."""
+    """The ``Environment`` of one incarnation of a node."""
 
     def __init__(self, links: Links, drive: Drive, rng: Random, wall_ms: Callable[[], int]) -> None:
         self.rng = rng

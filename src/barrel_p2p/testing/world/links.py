@@ -26,7 +26,7 @@ class Machine:
         self.ports: list[Port] = []
         self._clock = clock
         self._full_at_ms: dict[Machine, int] = {}  # when the budget for each receiver is whole again
-        self._notices: dict[Hashable, int] = {}  # when each was posted, by the run that it is about
+        self._notices: dict[Hashable, int] = {}  # when each was posted, by the incarnation that it is about
 
     def reports_to(self, receiver: Machine) -> bool:
         """Whether a packet to a closed port gets a report now, which uses up some of the budget."""

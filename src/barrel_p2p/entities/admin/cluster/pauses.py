@@ -1,7 +1,7 @@
 """Lets all reminders of this node wait while a backup or a restore runs.
 
 A pause is a lease, which its command renews. So it ends by itself if the command dies. The command relies on a pause
-only if this run of the node has had it without a gap. It also learns of each node that has become able to run
+only if this incarnation of the node has had it without a gap. It also learns of each node that has become able to run
 reminders meanwhile, because such a node needs a pause too.
 """
 
@@ -90,7 +90,7 @@ class Pauses(PeerListener):
         return wire.Result(count=running, found=has_begun, names=tuple(sorted(pause.runners)))
 
     def _begin(self, asker: Atom, request: wire.Pause) -> _Pause:
-        """A name has one run at a time, so a new pause replaces that of an earlier command of the same name."""
+        """Two commands never have one name at a time, so a new pause replaces an earlier one under that name."""
         if request.renews:
             raise Refused(f"{self._context.name} has restarted, or has lost contact with this command")
         for other, pause in self._pauses.items():

@@ -1,8 +1,8 @@
-"""Ends the services and candidates of an Erlang node with the run that wrote them.
+"""Ends the services and candidates of an Erlang node with the incarnation that wrote them.
 
-A node of the Erlang library has the same creation in each run, so an old pid may name an unrelated process. Unlike a
-Python node, it doesn't remove what its former run has left. So this node asks it on each new channel which entries it
-has, and removes the others everywhere. Entries that are hidden stay hidden until the answer has come.
+A node of the Erlang library has the same creation in each incarnation, so an old pid may name an unrelated process.
+Unlike a Python node, it doesn't remove what its former incarnation has left. So this node asks it on each new channel
+which entries it has, and removes the others everywhere. Entries that are hidden stay hidden until the answer has come.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ RETRY: Final = Backoff(0.25, 30.0)  # A node accepts connections before its libr
 ListEntries = Callable[[ServiceContext, Atom], Awaitable[list[tuple[Any, Pid]] | None]]
 
 
-class ErlangRuns:
+class ErlangIncarnations:
     """Tells ``entries`` by ``write`` which nodes are alive, and what each Erlang node has.
 
     Args:
         needs_channel: Whether to hide an Erlang node's entries as soon as its channel is lost. It may restart within
-            its lease, and the next call to an old pid would dial the new run.
+            its lease, and the next call to an old pid would dial the new incarnation.
     """
 
     def __init__(
@@ -59,7 +59,7 @@ class ErlangRuns:
         self._list_entries = list_entries
         self._needs_channel = needs_channel
         # An entry stays until the node's entries are shown, or found to be dropped.
-        self._unchecked: set[Atom] = set()  # Erlang nodes whose hidden entries may be those of a former run
+        self._unchecked: set[Atom] = set()  # Erlang nodes whose hidden entries may be those of a former incarnation
         self._timeouts = Timers(context)  # by node
         membership.watch(self._peer_changed)
         self._checks = ErlangTasks(context, membership, self._check)
@@ -107,7 +107,7 @@ class ErlangRuns:
         self._show(node)
 
     async def _ask(self, node: Atom) -> Inventory | None:
-        """First move the node's clock past its known entries, because a former run's clock may have been ahead."""
+        """First move the node's clock past its known entries. Before its restart, it may have been ahead."""
         latest = max((entry.stamp for entry in self._entries.of_node(node).values()), default=0)
         try:
             clock = await self._context.rpc(node, "barrel_p2p_hlc", "update", [to_term(latest)], None)
