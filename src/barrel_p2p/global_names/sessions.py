@@ -1,6 +1,11 @@
-"""Sessions: how two nodes that connect get the same names.
+"""How two nodes that connect merge their tables of global names. This is the protocol of OTP's ``global.erl``.
 
-Both sides do the same. Tags tell one session from the next::
+In ``global``, each node has a copy of all names. The nodes that share their names form a *partition*, and each of them
+*knows* the others. When a node connects to a node of another partition, the two hold a *session* on behalf of both
+partitions. They lock all nodes, exchange their tables, resolve each name that both sides have given to different
+processes, and pass the result on to their partitions. The result is a list of *ops*, which insert or delete a name.
+
+The protocol is symmetric, so both nodes send each of these messages::
 
     init_connect {Vsn, MyTag}, MyLocker      ->   the peer's locker learns of ours
     init_connect_ack PeerTag, MyTag          ->   if the pair is wrong: cancel_connect, and both begin again
@@ -11,15 +16,18 @@ Both sides do the same. Tags tell one session from the next::
     new_nodes Ops, [peer and its Known]      ->   to the other nodes of our partition, then the lock is released
     in_sync                                  ->   to the other nodes of the peer's partition, once connected
 
-An acknowledgement of a former session is ignored, and a cancelled ``init_connect`` is not answered. Else two nodes
-could cancel each other's sessions for ever.
+**Tags.** A session can be cancelled and begun again while its messages are still under way. So each node gives each
+session a new, greater number, its *tag*, and messages with another tag are dropped. Two kinds of stale messages could
+make two nodes cancel each other's sessions for ever. So an acknowledgement of a former session is ignored, and an
+``init_connect`` that has caused a cancellation gets no acknowledgement.
 
-A session with the lock ends after ``SESSION_SECONDS`` and begins again. A peer that stops in the middle thus blocks
-nobody for longer. OTP waits until the node is down.
+Departures from OTP:
 
-Without a mesh, each pair of connected nodes has its own session, and ``new_nodes`` isn't sent. A node then only tells
-the names of its own processes, and its peer forgets others that they had. So the old copy of a third node can't bring a
-name back.
+- A session that has held the lock for ``SESSION_SECONDS`` is given up and begun again. OTP waits until the peer is
+  down, so there a peer that hangs blocks all changes of names.
+- Without a full mesh, each pair of connected nodes has its own session, and ``new_nodes`` isn't sent. A node then sends
+  only the names of its own processes, and the peer deletes any other names that it has for processes of that node. So
+  the outdated table of a third node can't bring a name back.
 """
 
 from __future__ import annotations
@@ -51,6 +59,7 @@ from barrel_p2p.term.types import Atom, Pid
 SESSION_SECONDS: Final = 30.0
 """From the lock to the end of a session. Resolve functions run in it, one after the other."""
 GRACE_SECONDS: Final = 5.0
+"""A second wait after ``SESSION_SECONDS``. A node that was paused reads the waiting messages in this time."""
 
 
 @dataclass(slots=True)
@@ -59,22 +68,23 @@ class _Session:
     my_tag: int
     task: Task = field(init=False)
     peer_tag: Any = None
-    resolved: bool = False  # we have decided, and the peer knows
+    resolved: bool = False  # This node has sent ``resolved``.
 
 
 class Sessions:
-    """``synced(node)`` is called when all names of a node are here."""
+    """The sessions of one node, at most one for each peer. ``synced(node)`` is called when its names have arrived."""
 
     def __init__(self, core: Core, synced: Callable[[Atom], None]) -> None:
         self._core = core
         self._synced = synced
         self._sessions: dict[Atom, _Session] = {}  # until the session has finished, or the node is down
+        # The ``init_connect`` of nodes that have no session here, usually because they count as known.
         # An entry stays until a session begins, or the node is down.
-        self._early: dict[Atom, wire.InitConnect] = {}  # of nodes without a session, because they seem to be known
+        self._early: dict[Atom, wire.InitConnect] = {}
         self.locker = Locker(core, self.deliver)
 
     def begin(self, node: Atom) -> None:
-        """A node is connected: begin a session, unless other nodes have brought its names."""
+        """Begin a session with a connected node, unless it is known already through the session of a third node."""
         core = self._core
         if node in core.known or node in self._sessions or node not in core.connected:
             return
@@ -105,12 +115,13 @@ class Sessions:
     # --- what the peer sends ------------------------------------------------------------------------------------------
 
     def init_connect(self, message: wire.InitConnect) -> None:
+        """The peer begins a session. If it has begun one before, that one is cancelled on both sides."""
         core, node = self._core, message.node
         if node not in core.connected or message.version < MIN_VERSION:
             return
         if node in core.pending:
             if message.version < CHECKS_TAGS:
-                return  # it can't be told to begin again; ``SESSION_SECONDS`` or its end as a node ends this session
+                return  # Such an old peer has no ``cancel_connect``. The session ends by a timeout or a disconnect.
             self._send_cancel(node, message.tag)
             self._restart(node)
             return  # the peer begins again with another tag
@@ -126,6 +137,7 @@ class Sessions:
         self.locker.send(PeerLocker(node, message.locker, message.version, session.my_tag, message.tag))
 
     def init_connect_ack(self, node: Atom, my_tag: Any, peer_tag: Any) -> None:
+        """The peer says which two tags it has paired. If they aren't those of our session, both begin again."""
         session = self._sessions.get(node)
         if session is not None and type(my_tag) is int and my_tag < session.my_tag:
             return  # our newer ``init_connect`` is on its way. Another restart would outdate that one as well
@@ -173,6 +185,7 @@ class Sessions:
     # --- one session --------------------------------------------------------------------------------------------------
 
     async def _run(self, session: _Session) -> None:
+        """The steps from the lock to ``resolved``. ``deliver`` brings the lock, the peer's names and its ops."""
         core, node = self._core, session.node
         lock = await Receive(lambda message: isinstance(message, tuple))
         entries = [(e.name, e.pid, e.method) for e in core.names.entries.values() if core.mesh or e.pid.node == core.me]
@@ -223,8 +236,8 @@ class Sessions:
     def _judge(self, peer: Atom, ours: Entry, theirs: Pid) -> Atom:
         """The node that runs the resolve function.
 
-        OTP chooses the node of our process, which only matters to a function of the user's. The others run on a node
-        that is connected to both processes. The loser wouldn't be told otherwise.
+        OTP chooses the node of our process, and so does this method for a function of the user's. A built-in function
+        runs on a node that is connected to both processes if there is one, because it must tell or kill the loser.
         """
         core = self._core
         if ours.method in METHODS.values():
@@ -235,7 +248,7 @@ class Sessions:
         return ours.pid.node
 
     def _finish(self, session: _Session, lock: LockId, ops: list[Any], peer: Resolution) -> None:
-        """Both sides have decided: apply it, and tell our partition."""
+        """Apply the ops of both sides. The locker then tells our partition, and releases the lock."""
         core, node = self._core, session.node
         version = core.pending.pop(node)
         others = [pair for pair in peer.known if pair[0] not in (core.me, node)] if core.mesh else []
@@ -272,9 +285,13 @@ class Sessions:
     # --- sessions that don't end --------------------------------------------------------------------------------------
 
     async def _watch(self, session: _Session) -> None:
-        """After ``resolved`` the peer may be done with the session. Then only a new connection helps."""
+        """Begin a session again if it takes too long.
+
+        Once this node has sent ``resolved``, the peer may have finished, and would begin no further session. So this
+        node disconnects instead, and the next connection begins one on both sides.
+        """
         await sleep(SESSION_SECONDS)
-        await sleep(GRACE_SECONDS)  # if this node stood still, it first looks at what came meanwhile
+        await sleep(GRACE_SECONDS)
         node = session.node
         if self._sessions.get(node) is session:
             text = f"global: {node} did not finish the exchange of names within {SESSION_SECONDS:g} s"
@@ -287,8 +304,8 @@ class Sessions:
     async def _suspect(self, node: Atom) -> None:
         """Disconnect if only one of two nodes still knows the other after a while.
 
-        This state is normal while a session with a third node ends. It stays if a connection was lost meanwhile, as in
-        OTP. A new connection cures it.
+        That is normal for a moment, while the result of a third node's session spreads. But it lasts if a connection
+        is lost just then, as it does in OTP. With a new connection, both nodes begin a session.
         """
         await sleep(SESSION_SECONDS)
         core = self._core

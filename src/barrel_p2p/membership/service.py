@@ -1,7 +1,31 @@
-"""Keeps the record of each node up to date with heartbeats and connections, and tells watchers what changes.
+"""The failure detector of a node. It keeps a record of each other node, and tells watchers when a record changes.
 
-Nodes of this library have ``NodeLeases``, and Erlang nodes have ``ErlangLeases``. Both own partitions, so Erlang nodes
-must hear of ours as well. Each node with an Erlang neighbour therefore tells them of all living nodes of this library.
+It does the job of SWIM (Das, Gupta and Motivala, 2002), but with gossiped heartbeats in place of random probes. Each
+heartbeat renews the *lease* of its node, and a node counts as dead when its lease has ended. As in SWIM, a restarted
+node is a new *incarnation*, and the verdict "dead" may be wrong. This module is the driver: it owns the timers, and
+connects the parts that have the rules.
+
+**The tick.** A timer fires ``TICKS`` times per lease. Each tick lets the leases of other nodes age, and passes the new
+heartbeats on to the neighbours in the overlay. Every second tick also renews this node's own lease. Urgent heartbeats,
+such as that of a new node, don't wait for a tick. ``node_leases`` has these rules.
+
+**Two questions.** A lease says whether a node is alive, and its heartbeats may take any route. Whether the direct
+*path* to that node works is another question. ``path_checks`` answers it with a ping, like SWIM's direct probe. This
+module asks for such a check when a neighbour's own messages are overdue.
+
+**False verdicts.** A busy node must not count as dead too soon. So this node renews the lease of a neighbour whose
+heartbeats are stuck behind other messages (``_vouch``). It also tells the leases how late its own tick is, because it
+has read no heartbeats meanwhile. ``own_lease`` tells when the others may have counted this node as dead.
+
+**From an event to the watchers.** Leases, connections, dials and pings go to ``Evidence``, which updates the records in
+the ``MembershipTable``. Each change of a record waits in a queue, so that all watchers get all changes in one order::
+
+    a lease changes --> _lease_changes --> Evidence --> _record_changes --> the watchers
+    a connection, a dial or a ping ----------^
+
+**Erlang members.** Nodes of the Erlang library have their own form of leases, ``ErlangLeases``. They choose the owners
+of partitions among all members, so they must know of the Python members too. Each node with an Erlang neighbour
+therefore renews the leases of all living Python members in that form.
 """
 
 from __future__ import annotations
@@ -46,16 +70,16 @@ from barrel_p2p.term.types import Atom, Pid
 
 log = logging.getLogger("barrel_p2p.leases")
 
-NODE_LEASES: Final = Atom("barrel_p2p_leases")  # the replicated instances
+NODE_LEASES: Final = Atom("barrel_p2p_leases")  # The names of the two replicated tables.
 ERLANG_LEASES: Final = Atom("barrel_p2p_members_replica")
 TICKS: Final = 10  # The ticks per lease. Every second tick sends a heartbeat, so a lease spans five of them.
 NEIGHBOUR_DELAY_S: Final = 0.05  # The delay of the heartbeat that greets the nodes behind a new neighbour.
 URGENT_PAUSE_S: Final = 0.05  # The interval between urgent heartbeats, so that joins share one.
 NOTICE_POLL_S: Final = 0.01  # The poll interval while the stop notice is being sent.
 NOTICE_POLLS: Final = 20
-SWEEP_S: Final = 30.0  # The interval between searches for records that can go.
+SWEEP_S: Final = 30.0  # The interval between searches for records that are no longer needed.
 OVERDUE_TICKS: Final = 2.5  # A neighbour's heartbeat is due after two ticks. After this time its path is checked.
-SILENT_TICKS: Final = 3  # A node that has heard no member for this time asks their transports.
+SILENT_TICKS: Final = 3  # A node that has heard no member for this time pings their QUIC transports.
 
 #: By the ``reason`` of ``NotConnected``. Any other failure is a refusal.
 _DIAL_FAILURES: Final[dict[str, DialFailure]] = {
@@ -95,8 +119,8 @@ class Membership(PeerListener, NodeService):
         self._heartbeat_watchers: list[Callable[[], None]] = []
         # An entry stays until the channel closes.
         self._heard_at: dict[Atom, float] = {}  # when each Python neighbour last sent heartbeats or answered a check
-        self._changes: deque[NodeAlive | NodeDead | NodeRestarted] = deque()  # of leases, not yet in the records
-        self._untold: deque[PeerChanged] = deque()  # of records
+        self._lease_changes: deque[NodeAlive | NodeDead | NodeRestarted] = deque()  # not yet in the records
+        self._record_changes: deque[PeerChanged] = deque()  # not yet told to the watchers
         self._is_telling = False
         self._reporting = False
         self._node_leases = NodeLeases(
@@ -107,7 +131,7 @@ class Membership(PeerListener, NodeService):
         self._erlang_leases = ErlangLeases(context.name, clock=replication.clock, speaks_for=self._owners)
         self.table: Final = table
         self._evidence = Evidence(
-            self.table, self._node_leases, self._erlang_leases, self._untold.append, context.now()
+            self.table, self._node_leases, self._erlang_leases, self._record_changes.append, context.now()
         )
         self.own_lease: Final = OwnLease(table, lease_ms / 1000, context.now())
         self.paths: Final = PathChecks(context, self._probed)
@@ -128,7 +152,7 @@ class Membership(PeerListener, NodeService):
         overlay.listen(self._view_changed)
         overlay.broadcasts.known_since = self.started_by
         self._next_urgent = self._next_sweep = context.now()
-        self._period = round(context.now() / self._tick_s) // 2  # of the last tick. Each period has one heartbeat.
+        self._period = round(context.now() / self._tick_s) // 2  # A period is two ticks, and has one heartbeat.
         self._timers = Timers(context)
         self._transport_probes = Tasks(context.runtime.loop)
         self._is_busy = False  # The last tick came late.
@@ -210,11 +234,11 @@ class Membership(PeerListener, NodeService):
         self._heartbeat_watchers.append(watcher)
 
     async def stop(self) -> None:
-        """Tell the others that this node stops. Wait until that has left, because a closed channel drops it."""
+        """Send the stop notice. Wait until it has left the send queues, because a channel that closes drops it."""
         self._timers.close()
         self._transport_probes.cancel()
         self.addresses.stop()
-        self._changes.clear()
+        self._lease_changes.clear()
         await self.paths.stop()
         neighbours = self._replication.neighbours
         is_member = self.table.has_other_members and not (self._context.is_client or self._replication.has_left)
@@ -246,7 +270,7 @@ class Membership(PeerListener, NodeService):
         self._evidence.disconnected(channel.name, self._context.now(), is_lost=lost, at_closed_port=is_closed)
 
     def peer_unreachable(self, peer: Atom) -> None:
-        """Over TCP the other nodes wait for the lease, so this one would gain nothing by a closed port."""
+        """A dial has failed. A closed port counts only over QUIC: over TCP, the others wait for the lease anyway."""
         if peer == self._context.name:
             return
         failure = _DIAL_FAILURES.get(self._context.connections.failure(peer), "refuses")
@@ -260,7 +284,10 @@ class Membership(PeerListener, NodeService):
         self._tell_watchers()
 
     def _check_neighbours(self) -> None:
-        """Other nodes renew the lease of a neighbour behind a broken path, so only its own messages count here."""
+        """Check the path to each neighbour whose own messages are overdue.
+
+        The lease of a Python neighbour says nothing about the path, because its heartbeats also come by other routes.
+        """
         self.paths.review()
         overdue_before = self._context.now() - OVERDUE_TICKS * self._tick_s
         for peer in self._replication.neighbours:
@@ -277,7 +304,8 @@ class Membership(PeerListener, NodeService):
         return next_beat(self._context.now() + period_s / 2, period_s)
 
     def _next_tick(self, *, begins_period: bool) -> float:
-        if not self._is_close:
+        """Return the time of the next tick. In a small, quiet cluster, the ticks without a heartbeat are left out."""
+        if not self._is_small_cluster:
             # Nodes that tick at the same time would pass on news a whole tick later, not half a tick on average.
             return self._context.now() + self._tick_s
         # The nodes of a host renew their leases at the same time, and do nothing in between.
@@ -331,9 +359,10 @@ class Membership(PeerListener, NodeService):
             self._repairs.bypass(may_dial=has_silent)
 
     def _probe_transports(self) -> None:
-        """A member whose event loop is blocked says nothing. But its transport shows that this node isn't cut off.
+        """If no member has been heard for a while, find out whether this node is cut off or the members are busy.
 
-        Over TCP nothing shows that in time, because a proxy may acknowledge bytes in the member's place.
+        A member whose event loop is blocked sends no heartbeats, but its QUIC transport still answers a ping. TCP
+        can't give that proof, because a proxy may acknowledge bytes in the member's place.
         """
         is_silent = self._context.now() - self.own_lease.heard_at > SILENT_TICKS * self._tick_s
         if not is_silent or self._context.is_client or self._context.options.over_tcp:
@@ -348,13 +377,13 @@ class Membership(PeerListener, NodeService):
             self.own_lease.heard(peer, self._context.now())
 
     def _hear_erlang_neighbours(self) -> None:
-        """Their heartbeats are broadcasts, so only their leases show that they arrive."""
+        """Count an Erlang neighbour as heard while its lease is fresh. Its heartbeats come as broadcasts."""
         for peer in self._replication.neighbours if self.table.mixed else ():
             if self.table[peer].runs_erlang and self._erlang_leases.alive(peer) and not self.is_late(peer):
                 self.own_lease.heard(peer, self._context.now())
 
     def _view_changed(self, what: Notification) -> None:
-        """Behind a new neighbour may be many nodes that haven't heard of us for long."""
+        """Send a heartbeat soon to a new neighbour. The nodes behind it may not have heard of this node for long."""
         if isinstance(what, PeerUp):
             self._timers.ensure("greet", NEIGHBOUR_DELAY_S, self._greet_neighbour)
             self.own_lease.heard(Atom(what.peer), self._context.now())
@@ -385,7 +414,7 @@ class Membership(PeerListener, NodeService):
             self._erlang_instance.write(Heartbeat())
 
     def _owners(self) -> list[Atom]:
-        """The nodes that Erlang nodes may choose as owners of partitions. Only their neighbours tell them."""
+        """The Python members whose leases this node renews for Erlang nodes. Empty without an Erlang neighbour."""
         if not self._replication.mixed:
             return []
         return [node for node in self.table.python_members() if self._node_leases.alive(node)]
@@ -394,11 +423,12 @@ class Membership(PeerListener, NodeService):
         return self._evidence.since_tick_ms(self._context.now())
 
     def _write_tick(self, *, beat: bool, broadcast: bool, late_ms: int) -> None:
+        """Let the leases age, and pass on heartbeats. ``beat`` asks for a renewal of this node's own lease."""
         elapsed_ms = self._since_tick_ms()
         self._evidence.ticked(self._context.now(), self._tick_s)
         renews = beat and self._hears_a_neighbour()
         self._instance.write(Tick(elapsed_ms, renews, broadcast, late_ms))
-        if beat or not self._is_close:
+        if beat or not self._is_small_cluster:
             self._send_heartbeats()
         if beat and not renews and self._replication.neighbours:
             self._heartbeats.withhold()
@@ -406,16 +436,17 @@ class Membership(PeerListener, NodeService):
         self._tell_watchers()
 
     def _hears_a_neighbour(self) -> bool:
-        """A node that can only send must let its lease end, or the others would leave its work to it.
+        """Whether this node may renew its lease: some neighbour, which may be a client, isn't both dead and silent.
 
-        Clients count too. A silent path has a ping under way, so two nodes can't wait for each other's heartbeats.
+        A node that can send but not receive must let its lease end, or nobody would take over its work. Two nodes
+        can't wait for each other's heartbeats for ever, because a silent path always has a ping under way.
         """
         neighbours = (self.table[peer] for peer in self._replication.neighbours)
         return any(peer.state is not State.DEAD or peer.path is not PathState.SILENT for peer in neighbours)
 
     @property
-    def _is_close(self) -> bool:
-        """Whether what we heard can wait for our next heartbeat, because no node is more than two hops away.
+    def _is_small_cluster(self) -> bool:
+        """Whether no node is more than two hops away. The heartbeats of others can then wait for our own next one.
 
         Two nodes have a common neighbour if each has half of the others as neighbours. Views are about equally large.
         A client adds a hop, so then all members must be neighbours. Nobody relies on what a client passes on.
@@ -443,7 +474,7 @@ class Membership(PeerListener, NodeService):
             watcher()
 
     def _relay_backlog(self) -> None:
-        """Pass on the heartbeats that arrived during a job, and were read after the late tick."""
+        """Pass on the heartbeats that arrived while the event loop was blocked, and were read after the late tick."""
         self._is_busy = False
         self._send_heartbeats()
 
@@ -459,17 +490,17 @@ class Membership(PeerListener, NodeService):
     # --- changes ------------------------------------------------------------------------------------------------------
 
     def _changed(self, changes: Sequence[NodeAlive | NodeDead | NodeRestarted]) -> None:
-        """Report changes in order. One message can have thousands, so the event loop turns in between."""
+        """Queue changes of leases for the records. One message can bring thousands, so other work runs in between."""
         for change in changes:
             self._heartbeats.find_address(change.node)
             self.addresses.lease_changed()
         self._pass_on_urgent()
         self._stop_notices.leases_changed()
-        self._changes.extend(changes)
-        if self._reporting or not self._changes:
+        self._lease_changes.extend(changes)
+        if self._reporting or not self._lease_changes:
             return
         self._reporting = True
-        if len(self._changes) > 1 or self._report_next():
+        if len(self._lease_changes) > 1 or self._report_next():
             self._context.defer(self._report_next)
 
     def _address_changed(self, node: Atom) -> None:
@@ -485,10 +516,10 @@ class Membership(PeerListener, NodeService):
 
     def _report_next(self) -> bool:
         """Report one change. Return whether there are more."""
-        if self._changes:  # else the node stops
-            self._evidence.lease_changed(self._changes.popleft().node, self._context.now())
+        if self._lease_changes:  # else the node stops
+            self._evidence.lease_changed(self._lease_changes.popleft().node, self._context.now())
             self._tell_watchers()
-        self._reporting = bool(self._changes)
+        self._reporting = bool(self._lease_changes)
         return self._reporting
 
     def _tell_watchers(self) -> None:
@@ -497,8 +528,8 @@ class Membership(PeerListener, NodeService):
             return
         self._is_telling = True
         try:
-            while self._untold:
-                self._tell(self._untold.popleft())
+            while self._record_changes:
+                self._tell(self._record_changes.popleft())
         finally:
             self._is_telling = False
 
@@ -510,7 +541,7 @@ class Membership(PeerListener, NodeService):
                 log.exception("internal error: a watcher failed on %r", change)
 
     def _tell_lower_layers(self, change: PeerChanged) -> None:
-        """The overlay and the replicas carry the leases, so they can't read the records."""
+        """Pass a change on to the overlay and the replicas. They are below this layer, and can't watch records."""
         peer = change.after
         if change.has_arrived:
             self._overlay.tell(PeerReturned(peer.name))

@@ -21,7 +21,7 @@ from barrel_p2p.entities.hosting.idle import IdleChecks
 from barrel_p2p.entities.hosting.machine import Host
 from barrel_p2p.entities.hosting.notices import ReminderNotices
 from barrel_p2p.entities.hosting.process import BUSY, FAILED, EntityLoop, is_for_successor
-from barrel_p2p.entities.hosting.timers import LeftTimers, OwnTimers
+from barrel_p2p.entities.hosting.timers import OwnTimers, PendingTimers
 from barrel_p2p.entities.hosts.probes import StoreProbe
 from barrel_p2p.entities.keys import Key, term_of
 from barrel_p2p.entities.options import KindOptions
@@ -134,7 +134,7 @@ class HostDriver(Driver):
         self._waits = StoreWaits(states, self._stalled, self._store_failed)
         self.store_load = self._waits.in_flight
         self._pongs = Pongs(context, send, self.store_load, machine.start_delay_s)
-        self.timers = LeftTimers(context, kind, machine.views, self._timers_of, self._want, self._pass_on)
+        self.timers = PendingTimers(context, kind, machine.views, self._timers_of, self._want, self._pass_on)
         self._active = machine.views.active
         self.left: asyncio.Future[None] = self._runtime.loop.create_future()
         self._idle_checks = IdleChecks(context, options.idle_timeout, self._entities, self.tell, machine.end_pause_s)
@@ -281,7 +281,7 @@ class HostDriver(Driver):
             self.health.ended(entity.activity, reason, is_expected=entity.is_over)
             del self._entities[entity.key.id]
             self._entity_ended.set()
-            self.timers.leave(entity.key, entity.left_timers)  # first, so that the next process finds them
+            self.timers.leave(entity.key, entity.pending_timers)  # first, so that the next process finds them
             self.tell(events.Ended(entity.key, entity.process.pid))
             for message in entity.unread:
                 self._pass_on(entity.key, message)

@@ -1,14 +1,25 @@
-"""Lets the timers of an entity outlive its process, when that moves or is idle.
+"""Keeps the timers of an entity when its process moves to another host, or stops because it is idle.
 
-A process that ends in order leaves the timers that it has set for itself to the owner of its key. The owner keeps them
-until the next process has started, and starts one when a timer is due. Timers are in memory only.
+In OTP, a timer that ``send_after`` aims at a process ends with that process. But an entity lives longer than any of its
+processes, so the timers that it has set for itself are passed on:
 
-``init`` runs again after each move. If it starts a periodic timer, each move would add another one. So a timer that
-was left replaces a timer of ``init`` with an equal message.
+1. ``OwnTimers`` tracks these timers while the process runs.
+2. When the process ends in order, each timer becomes a ``PendingTimer``: the remaining time, and the message.
+3. ``PendingTimers``, on the host that owns the key, keeps them until the next process has started. That process
+   *adopts* them. If a timer is due before then, the host starts the process.
 
-A *background* timer is one that ``init`` has set, or the handler of another background timer. It ends with an idle
-process. Otherwise a periodic timer would keep every key running that was ever called. The timers of ``init`` itself
-are *lasting*: they outlive an idle process, unless a timer has started it. Two of them would else wake it in turns.
+Timers are in memory only, so a crash of the process or of its host loses them.
+
+Three rules deal with ``init``, which runs again in each new process:
+
+- **No duplicates.** If ``init`` starts a periodic timer, each move would add another one. So an adopted timer replaces
+  a timer that the new ``init`` has set with an equal message.
+- **Periodic timers don't keep an idle entity alive.** A *background* timer is one that was set by ``init``, or by the
+  handler of another background timer. It survives a move, but is dropped when the process stops as idle. Otherwise
+  every key that was ever called would be started again and again.
+- **Deadlines still fire.** As an exception to the last rule, a timer that ``init`` itself has set *survives idleness*.
+  This doesn't hold if a due timer has started the process. Otherwise two such timers would start the entity in turns,
+  and each ``init`` would set the other timer again.
 """
 
 from __future__ import annotations
@@ -46,21 +57,26 @@ SLICE: Final = 128  # The number of keys whose timers move per turn of the event
 _IN_BACKGROUND: Final[ContextVar[OwnTimers | None]] = ContextVar("in_background", default=None)
 
 
-class Left(Struct, frozen=True):
-    """A timer that a process has left. The wire doesn't tell background timers from others, so all may be."""
+class PendingTimer(Struct, frozen=True):
+    """A timer between two processes of its entity.
+
+    Attributes:
+        seconds: The time until it is due.
+        may_be_background: Messages between hosts don't carry this flag, so it is true for any timer from another host.
+    """
 
     seconds: float
     message: Any
     may_be_background: bool = True
-    is_lasting: bool = False
+    survives_idleness: bool = False
 
 
 class _Role(Struct, gc=False):
-    """What a process remembers of a timer, even after it has fired."""
+    """What a process remembers of a timer that ``init`` has set, or that it has adopted, even after it has fired."""
 
     is_of_init: bool = False  # It was running when ``init`` returned.
-    is_replaced: bool = False  # A timer that was left has taken its place.
-    is_lasting: bool = False
+    is_replaced: bool = False  # An adopted timer has taken its place.
+    survives_idleness: bool = False
 
 
 class OwnTimers(dict[Timer, None]):
@@ -68,7 +84,8 @@ class OwnTimers(dict[Timer, None]):
 
     Attributes:
         background: The background timers that run, or whose messages wait in the mailbox.
-        is_in_background: The process runs ``init``, or handles a background timer.
+        is_in_background: The process runs ``init``, or handles a background timer. So its new timers are background
+            timers.
     """
 
     __slots__ = ("_process", "_roles", "background", "is_in_background")
@@ -98,13 +115,14 @@ class OwnTimers(dict[Timer, None]):
         _IN_BACKGROUND.set(self if is_background else None)
 
     def init_done(self, *, is_woken: bool) -> None:
+        """Remember the timers of ``init``. ``is_woken`` says that a due timer has started the process."""
         self._roles = {timer: _Role(is_of_init=True) for timer in self}
         if not is_woken:
             for timer in self.background:
-                self._roles.setdefault(timer, _Role()).is_lasting = True
+                self._roles.setdefault(timer, _Role()).survives_idleness = True
 
     def will_handle(self, message: Any) -> None:
-        """Record the message that the process handles next."""
+        """Call this before each message. The handler of a background timer sets further background timers."""
         is_background = self._take_fired(message)
         if is_background != self.is_in_background:
             self._set_background(is_background)
@@ -117,60 +135,70 @@ class OwnTimers(dict[Timer, None]):
                 return True
         return False
 
-    def adopt(self, left: Left) -> None:
-        twin = self._twin_of(left)
-        if twin is not None:
-            self._roles[twin].is_replaced = True
-            if twin.cancel() is None:  # it has done the work already
+    def adopt(self, pending: PendingTimer) -> None:
+        """Start a timer of a former process. It replaces an equal timer of ``init``, unless that one has fired."""
+        duplicate = self._duplicate_of(pending)
+        if duplicate is not None:
+            self._roles[duplicate].is_replaced = True
+            if duplicate.cancel() is None:  # It has fired, so the message must not come again.
                 return
-        timer = Timer(self._process.runtime, left.seconds, self._process.pid, left.message, self._process.pid)
-        self._remove_background(timer)  # this may run within ``init``
-        if left.is_lasting or (twin is not None and left.may_be_background):
-            self._roles[timer] = _Role(is_lasting=True)
+        timer = Timer(self._process.runtime, pending.seconds, self._process.pid, pending.message, self._process.pid)
+        self._remove_background(timer)  # It was added if this code runs in the context of ``init``.
+        if pending.survives_idleness or (duplicate is not None and pending.may_be_background):
+            self._roles[timer] = _Role(survives_idleness=True)
             self._add_background(timer)
 
-    def _twin_of(self, left: Left) -> Timer | None:
+    def _duplicate_of(self, pending: PendingTimer) -> Timer | None:
         for timer, role in self._roles.items():
-            if role.is_of_init and not role.is_replaced and _equal(timer.message, left.message):
+            if role.is_of_init and not role.is_replaced and _equal(timer.message, pending.message):
                 return timer
         return None
 
-    def _is_lasting(self, timer: Timer) -> bool:
-        return timer in self._roles and self._roles[timer].is_lasting
+    def _survives_idleness(self, timer: Timer) -> bool:
+        return timer in self._roles and self._roles[timer].survives_idleness
 
-    def cancel_all(self) -> list[Left]:
+    def cancel_all(self) -> list[PendingTimer]:
+        """Cancel the running timers, because the process ends. Return them with their remaining times."""
         self._process.runtime.own_timers.pop(self._process.pid, None)
         background = set(self.background)
-        left = []
+        pending = []
         for timer in list(self):
             seconds = timer.cancel()
             if seconds is not None:
-                left.append(Left(seconds, timer.message, timer in background, self._is_lasting(timer)))
-        return left
+                pending.append(
+                    PendingTimer(seconds, timer.message, timer in background, self._survives_idleness(timer))
+                )
+        return pending
 
-    def take_unread(self, unread: list[Any]) -> list[Left]:
-        """Remove the messages that must replace a timer of the next ``init``, or end with an idle process."""
-        left = []
+    def take_unread(self, unread: list[Any]) -> list[PendingTimer]:
+        """Remove the messages of background timers and of timers of ``init``, and return them as timers that are due.
+
+        The rules for timers then apply to them. As plain messages, they would be duplicated by the next ``init``, and
+        would start an idle entity again.
+        """
+        pending = []
         others = []
         of_init = [timer for timer, role in self._roles.items() if role.is_of_init]
         for message in unread:
-            fired = (timer for timer in self.background if timer.has_fired and self._is_lasting(timer))
-            is_lasting = any(_equal(timer.message, message) for timer in fired)
+            fired = (timer for timer in self.background if timer.has_fired and self._survives_idleness(timer))
+            survives_idleness = any(_equal(timer.message, message) for timer in fired)
             is_background = self._take_fired(message)
             if is_background or any(_equal(timer.message, message) for timer in of_init):
-                left.append(Left(0.0, message, is_background, is_lasting))
+                pending.append(PendingTimer(0.0, message, is_background, survives_idleness))
             else:
                 others.append(message)
         unread[:] = others
-        return left
+        return pending
 
 
 class _Waiting(Struct):
     due_at: float
-    timer: Left
+    timer: PendingTimer
 
 
 class _Kept(Struct):
+    """The pending timers of one key. ``first`` is the earliest time at which one of them is due."""
+
     key: Key
     timers: list[_Waiting] = field(default_factory=list)
     first: float = float("inf")
@@ -178,7 +206,7 @@ class _Kept(Struct):
     is_due: bool = False
 
 
-class LeftTimers:
+class PendingTimers:
     """The timers of one kind that wait on this host for the next process of their key.
 
     Args:
@@ -206,28 +234,31 @@ class LeftTimers:
         self._bytes = 0
         self._alarms = Timers(context.calendar)
 
-    def leave(self, key: Key, timers: Iterable[Left]) -> None:
-        """Take the timers of a process that has ended."""
+    def leave(self, key: Key, timers: Iterable[PendingTimer]) -> None:
+        """Take the timers of a process that has ended. They go to the owner of the key if it is connected."""
         for timer in timers:
             if not self._send_to_owner(key, timer.seconds, timer.message):
                 self._keep(key, timer)
 
     def heard(self, key: Key, ms: int, message: Any) -> None:
-        timer = Left(min(max(ms, 0), MAX_MS) / 1000, message)
+        """Take a timer that another host has sent."""
+        timer = PendingTimer(min(max(ms, 0), MAX_MS) / 1000, message)
         own = self._running(key)
         if own is not None:
             own.adopt(timer)
         elif self._views.leaves:
             self.leave(key, [timer])
-        else:  # even if we know another owner: while the views differ, the timer would go back and forth
+        else:  # Also if another host seems to own the key. Hosts that disagree would pass the timer back and forth.
             self._keep(key, timer)
 
     def started(self, key: Key, own: OwnTimers) -> None:
+        """Let a process whose ``init`` has returned adopt the timers of its key."""
         own.init_done(is_woken=key.id in self._kept and self._kept[key.id].is_due)
         for timer in self._take(key):
             own.adopt(timer)
 
     def not_started(self, key: Key) -> None:
+        """The start of a process has failed. Its due timers are lost, and the others keep waiting."""
         for timer in self._take(key):
             if timer.seconds > 0:
                 self._keep(key, timer)
@@ -238,13 +269,13 @@ class LeftTimers:
         """Send away the timers of keys that other hosts own."""
         self._follow(list(reversed(self._kept.values())), SLICE if in_slices else len(self._kept))
 
-    def _follow(self, left: list[_Kept], count: int) -> None:
-        for _ in range(min(count, len(left))):
-            key = left.pop().key
+    def _follow(self, remaining: list[_Kept], count: int) -> None:
+        for _ in range(min(count, len(remaining))):
+            key = remaining.pop().key
             if self._views.owner(key.part) != self._context.name:
                 self.leave(key, self._take(key))
-        if left:
-            self._alarms.start(self, EARLY, self._follow, left, count)
+        if remaining:
+            self._alarms.start(self, EARLY, self._follow, remaining, count)
 
     def stop(self) -> None:
         self._alarms.close()
@@ -266,10 +297,10 @@ class LeftTimers:
             self._lose(key, f"it can't move to {owner} ({error})", message)
         return True
 
-    def _keep(self, key: Key, timer: Left) -> None:
+    def _keep(self, key: Key, timer: PendingTimer) -> None:
         try:
             size = TIMER_BYTES + weigh((key.term, timer.message))
-        except EncodeError:  # a process of this node may take any value
+        except EncodeError:  # A message that stays on this node need not be encodable.
             size = TIMER_BYTES
         if self._bytes + size > MAX_BYTES:
             self._lose(key, f"{self._bytes} bytes of timers wait for their entities already", timer.message)
@@ -283,7 +314,7 @@ class LeftTimers:
             kept.first = due
             self._alarms.start_at(key.id, due, self._due, key)
 
-    def _take(self, key: Key) -> list[Left]:
+    def _take(self, key: Key) -> list[PendingTimer]:
         kept = self._kept.pop(key.id, None)
         if kept is None:
             return []
@@ -293,12 +324,13 @@ class LeftTimers:
         return [structs.replace(each.timer, seconds=max(0.0, each.due_at - now)) for each in kept.timers]
 
     def _due(self, key: Key, retry_s: float = RETRY.first) -> None:
+        """Start the process of a key whose timer is due. If another host owns the key, send the message there."""
         if self._views.owner(key.part) in (self._context.name, None):
             self._alarms.start(key.id, retry_s, self._due, key, RETRY.after(retry_s))
             self._kept[key.id].is_due = True
             self._start(key)
             return
-        for timer in self._take(key):  # the owner is not connected, or has just changed
+        for timer in self._take(key):  # The owner is not connected, or has just changed.
             if timer.seconds > 0:
                 self._keep(key, timer)
             else:

@@ -4,10 +4,9 @@ The machine of OTP's protocol holds the names of this node's processes, and shar
 members. This module copies them into the ``NameTable``. A registration runs on the node of its process:
 
 1. The node raises its *flag* for the name, and then asks all members who has the name or a flag for it (``waves``). Of
-two nodes that do so at
-   once, at least one sees the flag of the other. The node with the greater name then lowers its flag and waits. A node
-   goes on only when it has seen no other flag. This is the one-bit algorithm (Lamport, "The Mutual Exclusion Problem,
-   Part II", Journal of the ACM 33(2), 1986).
+   two nodes that do so at once, at least one sees the flag of the other. The node with the greater name then lowers its
+   flag and waits. A node goes on only when it has seen no other flag. This is the one-bit algorithm (Lamport, "The
+   Mutual Exclusion Problem, Part II", Journal of the ACM 33(2), 1986).
 2. The machine registers the process, unless the name is taken.
 3. A second wave carries the entry, so every member knows it when the registration returns.
 

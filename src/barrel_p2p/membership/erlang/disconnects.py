@@ -8,7 +8,7 @@ channel to the suspect only if all of this holds:
 
 1. A call on that channel gets no answer.
 2. The incarnation has ended: its port is closed, its machine has failed, or the present incarnation says that it lacks
-the channel.
+   the channel.
 3. The channel is still the one that was tried.
 
 The end of a lease alone is no proof. That node may only be busy, and it would not notice the disconnect for a minute.

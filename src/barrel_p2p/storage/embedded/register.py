@@ -1,30 +1,47 @@
-"""The state of each key as a register on its replicas: the two phases of Paxos, with the epoch as the ballot.
+"""Stores the state of each key as a Paxos register: one value on a few replicas, with no leader and no log.
 
-``take`` gets a promise and the newest state from a majority. It writes that state back, so that nobody finds another
-one later: an older one, or a failed write of an epoch in between. That is needless if a majority has the state and
-there is no such epoch. Each write then needs a majority that has promised no later epoch.
+**The model.** The replicas of a key are the acceptors, and the host that starts the key's process is the proposer. The
+ballot number is called the *epoch*. A replica keeps one row for each key, with the greatest epoch that it has promised,
+and the state that it has last accepted. The *version* of a state is its epoch and the number of the write in that
+epoch. A *round* sends one request to the replicas, and waits for a majority.
 
-A replica that is away may have an unfinished write of the last epoch, which would spread when it returns. So ``take``
-also writes back while a replica is away. ``read`` completes an unfinished write before it returns that state, as in
-Attiya, Bar-Noy and Dolev's register.
+- ``take`` is phase 1 (prepare). A majority promises a new epoch, and returns its newest states. The result is a
+  *claim*: the right to write with that epoch, until another take gets a greater one.
+- ``write`` is phase 2 (accept). It succeeds if a majority has promised no greater epoch. As in Multi-Paxos, one phase 1
+  serves any number of writes.
+- ``read`` needs no claim. If the newest state isn't on a majority yet, it completes that write before it returns the
+  state, as in the register of Attiya, Bar-Noy and Dolev.
 
-A host that is cut off takes itself for the owner of all keys, and its takes wait for a majority. When the cut heals, it
-gives most of them up, but their promises would just have left, and would end the claims of the real owners. So without
-a living majority, ``take`` first waits for a read, like Raft's pre-vote. The host learns of the owners meanwhile.
+**Write-back.** As in Paxos, a take writes the state that it has found under its own epoch. Otherwise a later take could
+find another state: an older one, or a failed write of an epoch in between. A key that was never taken needs no
+write-back. Neither does a key that has no state, or whose state is on a majority and from the epoch just before, unless
+a replica is away. That replica may have an unfinished write of the last epoch, which would spread when it returns.
 
-A take begins with the host's own copy, which usually knows the epoch. While all keys are new, it skips that read, and
-asks as a host without a copy would. The majority still decides whether the key has a state.
+**Pre-vote.** A host that is cut off takes itself for the owner of all keys, and its takes wait for a majority. If they
+were waiting with their prepare requests, these would arrive when the network heals, and end the claims of the real
+owners. So without a living majority, a take first waits for a harmless read, like the pre-vote of Raft. Meanwhile the
+host learns of the real owners, and gives up its takes of their keys.
 
-A replica without a row refuses the epochs below the floor (see ``collection``), also if nobody has taken the key. The
-claim then gets a new epoch, provided that the key is still as the claim has left it (``tests/model/renewal.pml``). It
-asks for the epoch just above the floor, which a majority grants only if no take has got there first. It reads again and
-tries a greater epoch if the floor has risen, or if a repeated request may have met its own promise.
+**Choosing the epoch.** A take first reads the host's own copy, which usually knows the last epoch. After
+``NEW_IN_A_ROW`` new keys it skips that read, and guesses that the next key is new too. The majority still decides
+whether the key has a state, so a wrong guess only costs a further round.
 
-A promise doesn't say whose it is, so one that may be the claim's own never counts as a grant. If it may be that of an
-earlier renewal that failed, the claim doesn't go above it either: a rival has had the whole outage to take that epoch.
+**Renewal.** The rows of keys without a state are deleted, as in CASPaxos (see ``collection``). A replica without a row
+then acts as if it had promised the *floor*, an epoch that all keys share. So the claim on an empty key can be refused
+although no rival has taken the key. Such a claim is *renewed* (``tests/model/renewal.pml``):
 
-Two rosters give the same epochs, so after their merge no promise tells a claim that its history has lost. A merge takes
-a step of the roster. So a claim compares its version with the stored one once after each step.
+1. It reads from a majority, and ends if it finds a promise or a write of another claim.
+2. It asks for the epoch just above the floor. A majority grants that only if no take has got there first.
+3. It starts again with a greater epoch if the floor has risen meanwhile, or if its request was sent twice and may have
+   been refused because of its own promise.
+
+A promise doesn't say who asked for it, so a refusal never counts as a grant. If the promise may stem from an earlier
+renewal that failed, the claim ends: a rival has had the whole outage to take that very epoch.
+
+**Merged rosters.** The *roster* is the configuration that says whose majority counts, and each change of it is a
+*step*. After a network split, two rosters may each have a history of one key, with the same epochs. Their merge keeps
+one history, and no promise tells the other claim that it has lost. But a merge is a step. So after each step, a claim
+compares its own version with the stored one.
 """
 
 from __future__ import annotations
@@ -56,16 +73,18 @@ _version_of: Final = attrgetter("version")
 
 
 class _History(Struct, gc=False):
-    """What a claim has done.
+    """The proposer's state for one claim. It changes with each write, whereas a ``Claim`` is frozen.
 
     Attributes:
-        epoch: It differs from that of the claim once it was renewed.
-        version: The last one, with its ``ancestry``.
-        found: The version that the take or the renewal has found.
-        is_empty: The key has no state, as far as the claim knows for certain.
-        step: At this step of the roster, no other history had replaced that of the claim.
+        epoch: The epoch of its writes. After a renewal, it is greater than ``Claim.epoch``.
+        version: The version of the last write that it has sent, or else the one that the take has found.
+        ancestry: The ancestry of that version, see ``versions``.
+        found: The version that the take or the last renewal has found.
+        is_empty: The claim knows for certain that the key has no state. Any write in doubt makes this false.
+        step: The last step of the roster at which the claim has made sure that no merge had discarded its history.
+        writes: The number of writes that it has begun.
         asked: The epochs that renewals have asked for. Replicas may have promised them. A successful renewal clears it.
-        renewal: It ends when the present attempt to renew the claim does.
+        renewal: Exists while a renewal is under way, and is set at its end.
     """
 
     epoch: int
@@ -86,7 +105,11 @@ class _History(Struct, gc=False):
         return newest == self.found or (versions.epoch_of(newest) == self.epoch and not self.loses_to(rows))
 
     def loses_to(self, rows: list[Row]) -> bool:
-        """A state with a lower version has won if the claim's own row was collected before the merge."""
+        """Whether the rows of a majority show a state of another history, which has replaced that of the claim.
+
+        Usually the greater version wins. But if the claim's key is empty, its row may have been deleted before the
+        merge, and then any state has won.
+        """
         newest = max(rows, key=lambda row: row.version, default=Row(b""))
         has_won = newest.version > self.version or (self.is_empty and newest.size > 0)
         return has_won and not versions.descends(self.version, self.ancestry, newest.version)
@@ -119,6 +142,7 @@ class Registers(PagedStore):
         self._new_in_a_row = 0  # The number of the latest takes that were the first claims on their keys.
 
     async def take(self, kind: str, key: bytes) -> tuple[Claim, bytes | None]:
+        """Run phase 1 with ever greater epochs, until a majority has promised one and has any write-back."""
         epoch = 0
         attempts = 0
         while True:
@@ -154,7 +178,11 @@ class Registers(PagedStore):
                 await self._context.sleep(self._context.rng.random() * CONTENTION.nth(attempts))
 
     def _expects_new(self, key: bytes) -> bool:
-        """An old key would skip the epochs below the floor, and win against the saves of a host that serves alone."""
+        """Whether to guess that the key is new, and to ask for the epoch above the floor without a local read.
+
+        An old key may jump ahead to that epoch. So there is no guess if hosts may serve alone in a split: at the merge,
+        the greater epoch would win against the real saves of the other side.
+        """
         driver = self._driver
         return self._new_in_a_row >= NEW_IN_A_ROW and not driver.serves_alone and key not in driver.file.damaged
 
@@ -162,12 +190,13 @@ class Registers(PagedStore):
         return newest.version == NO_VERSION and epoch - 1 == self._machine.record.floor
 
     def _needs_write_back(self, round: Round, newest: Row, epoch: int) -> bool:
+        """Whether a later take or read could find another state than ``newest``, unless this take writes it again."""
         if newest.version == NO_VERSION:
             if self._is_first_claim(newest, epoch):
                 return False
         elif versions.epoch_of(newest.version) != epoch - 1 or not _is_on_majority(round, newest):
             return True
-        # An absent host that serves alone makes real saves, and a mere start must not win against them.
+        # If hosts may serve alone, the absent one may be making real saves. A write-back must not win against them.
         return not self._driver.serves_alone and self._driver.rounds.misses_replica(round)
 
     async def write(self, claim: Claim, state: bytes) -> None:
@@ -188,10 +217,12 @@ class Registers(PagedStore):
         await self.write(claim, b"")
 
     async def _write(self, claim: _Claim, state: bytes, *, renews: bool) -> bool:
+        """Run phase 2. Return False if the claim has ended. With ``renews``, a refusal first leads to a renewal."""
         history = claim.history
         history.writes += 1
         number = history.writes
-        # The row may be gone. A failed write would leave open whether the key is empty, and no renewal could follow.
+        # If the row may have been deleted, check the claim first. After a failed write, the claim would no longer know
+        # that the key is empty, and so could not be renewed.
         may_be_collected = history.is_empty and history.epoch < self._machine.record.floor
         if renews and may_be_collected and not await self._check_or_renew(claim):
             return False
@@ -227,7 +258,7 @@ class Registers(PagedStore):
         return round.result == "granted" or await self._renew(claim, epoch)
 
     async def _is_discarded(self, claim: _Claim) -> bool:
-        """Whether the store has kept another history of the key."""
+        """Whether a merge of rosters has discarded the claim's history. This costs one read after each step."""
         while True:
             roster = await self._roster(claim.key[0])
             if roster.step == claim.history.step:
@@ -253,7 +284,10 @@ class Registers(PagedStore):
         return history.epoch != refused
 
     async def _take_again(self, key: bytes, history: _History) -> None:
-        """Read before each promise, because it would end the claim of a process that has replaced this one."""
+        """Try to renew a claim, and set ``history.epoch`` if that succeeds.
+
+        A read comes before each request for a promise, because the promise would end the claim of a rightful successor.
+        """
         failed_epochs = history.asked
         epoch = 0
         while True:
@@ -304,7 +338,8 @@ class Registers(PagedStore):
         while True:
             round = await self._until_answered(Get(key), key[0])
             newest = self._newest(round, Row(key))
-            # If a later claim has written nothing, only a take could decide. That would end its process.
+            # The write-back is refused if a later claim exists. If that claim has written nothing, only a new take
+            # could settle the state, and would end the claim's process. So the read returns what it has found.
             if newest.version == refused or _is_on_majority(round, newest):
                 return newest.data or None
             round = await self._ask(Write(key, newest.version, newest.ancestry, newest.data or b""), key[0])
@@ -355,7 +390,11 @@ class Registers(PagedStore):
     async def scan(
         self, kind: str, is_wanted: Callable[[bytes], bool]
     ) -> AsyncIterator[list[tuple[bytes, bytes | None]]]:
-        """If all replicas that have answered list the same version, a majority has it. Then our own copy suffices."""
+        """Yield the keys with their states from this host's own copy, where that is known to be current.
+
+        It is current if all replicas that have answered list its version, because they are a majority. Any other key
+        comes with None.
+        """
         async for keys, pages in self._pages():
             first, *others = ({(row.key, row.version) for row in page if not row.is_damaged} for page in pages)
             agreed = first.intersection(*others)
@@ -386,7 +425,11 @@ class Registers(PagedStore):
             after = last
 
     async def may_have_state(self, kind: str, key: bytes) -> bool:
-        """Ask the replicas, since the first save may be a moment ago. Without a majority, go by what was last known."""
+        """Whether any state of this kind was ever saved.
+
+        The first save may have been a moment ago, so this asks the replicas. Without a majority, it returns what this
+        host last knew.
+        """
         machine = self._machine
         driver = self._driver
         while not machine.record.has_saved:
@@ -416,7 +459,7 @@ class Registers(PagedStore):
             f"DELETE FROM states WHERE id = x'{key.hex()}'"
         )
 
-    # --- steps --------------------------------------------------------------------------------------------------------
+    # --- rounds -------------------------------------------------------------------------------------------------------
 
     async def _roster(self, part: int | None, awaited: Callable[[], list[str]] = list) -> Roster:
         """Wait for a roster, and until ``awaited`` names no host."""
@@ -428,7 +471,7 @@ class Registers(PagedStore):
         return roster
 
     async def _local(self, key: bytes) -> Row:
-        """Our own copy, which saves sending the state and usually knows the epoch."""
+        """Read this host's own copy. It usually knows the epoch, and the others needn't send a state that it has."""
         reply = await self._driver.file.read_unless_late(Get(key))
         if reply is DAMAGED_COPY:
             self._require_other_replicas(key)
@@ -466,6 +509,7 @@ class Registers(PagedStore):
             raise unavailable(reason)
 
     def _newest(self, round: Round, known: Row) -> Row:
+        """The row with the greatest version, among the grants of a round and the row that this host has read."""
         rows = _rows(round)
         is_below_floor = versions.epoch_of(known.version) < self._machine.record.floor
         if is_below_floor and all(row.version == NO_VERSION for row in rows):
