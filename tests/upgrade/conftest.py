@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
-from upgrade.releases import COMMITS, Release, built
+from upgrade.old_files import OldFiles
+from upgrade.releases import COMMITS, TRIES_ALL, Release, built
 
 
 @pytest.fixture(scope="session", params=COMMITS)
@@ -17,3 +20,8 @@ def release(request: pytest.FixtureRequest) -> Release:
 def last_release() -> Release:
     """The release whose nodes must work in one cluster with today's."""
     return built(COMMITS[-1])
+
+
+@pytest.fixture(params=["fixture", "fresh"] if TRIES_ALL else ["fixture"])
+def old_files(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> OldFiles:
+    return OldFiles(tmp_path, monkeypatch, are_fresh=request.param == "fresh")

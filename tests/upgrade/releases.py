@@ -1,4 +1,4 @@
-"""The released commits, built from this repository's history. ``python tests/upgrade/releases.py`` builds them all.
+"""The released commits, built from this repository's history. ``python tests/upgrade/releases.py`` builds ``COMMITS``.
 
 The builds are kept in ``.cache/releases``, or in the directory that ``TEST_RELEASES`` names.
 """
@@ -51,9 +51,9 @@ RELEASES = (
     V0_12_0,
     V0_13_0,
 )
-#: These brought no new format. Only ``TEST_ALL_RELEASES=1`` builds and tries them.
-WITHOUT_A_NEW_FORMAT = (V0_4_0, V0_5_0, V0_6_0, V0_7_0, V0_8_0, V0_9_0, V0_10_0, V0_11_0)
-COMMITS = tuple(each for each in RELEASES if each not in WITHOUT_A_NEW_FORMAT or os.environ.get("TEST_ALL_RELEASES"))
+TRIES_ALL = bool(os.environ.get("TEST_ALL_RELEASES"))
+#: The releases that the tests build and run. The files of the others come from ``old_files.py``.
+COMMITS = RELEASES if TRIES_ALL else RELEASES[-1:]
 
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = Path(os.environ.get("TEST_RELEASES") or ROOT / ".cache" / "releases").resolve()
@@ -78,9 +78,18 @@ class Release:
 TODAY = Release("today", ROOT, Path(sys.executable))
 
 
-def between(first: str, last: str) -> list[str]:
+def since(first: str) -> tuple[str, ...]:
+    """A release and all later ones."""
+    return RELEASES[RELEASES.index(first) :]
+
+
+def between(first: str, last: str = RELEASES[-1]) -> tuple[str, ...]:
     """The ``COMMITS`` from one release to another, with both ends."""
-    return [each for each in RELEASES[RELEASES.index(first) : RELEASES.index(last) + 1] if each in COMMITS]
+    return tuple(each for each in since(first) if last in since(each) and each in COMMITS)
+
+
+#: For a costly variant of a test whose other variant runs in CI.
+only_before_a_release = pytest.mark.skipif(not TRIES_ALL, reason="only TEST_ALL_RELEASES=1 runs this variant")
 
 
 def needs_release(commit: str) -> pytest.MarkDecorator:

@@ -90,10 +90,8 @@ def test_a_node_of_the_last_release_serves_what_it_announces(
 @pytest.mark.parametrize(
     ("commit", "version"),
     [
-        (V0_1_0, "0.1.0"),
-        (V0_2_0, "0.2.0"),
-        (V0_3_0, "0.3.0"),
-        pytest.param(V0_4_0, "0.4.0", marks=needs_release(V0_4_0)),
+        pytest.param(commit, version, marks=needs_release(commit))
+        for commit, version in [(V0_1_0, "0.1.0"), (V0_2_0, "0.2.0"), (V0_3_0, "0.3.0"), (V0_4_0, "0.4.0")]
     ],
 )
 def test_an_earlier_release_is_refused_and_named_once(

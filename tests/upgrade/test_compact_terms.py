@@ -1,6 +1,6 @@
 """Records and attrs classes between today's code and earlier releases."""
 
-from upgrade.releases import TODAY, V0_8_0, built, needs_release
+from upgrade.releases import TODAY, V0_8_0, built
 from upgrade.running import Program, addresses
 
 OLD, NEW, NEXT = "old@127.0.0.1", "new@127.0.0.1", "next@127.0.0.1"
@@ -25,11 +25,13 @@ def test_each_hop_is_compact_also_after_a_rollback(tmp_path, last_release):
         assert old.ask("finds_article", [NEW])
 
 
-@needs_release(V0_8_0)
-def test_a_state_under_a_key_with_caches_is_listed_backed_up_and_moved(tmp_path):
-    with Program(built(V0_8_0), "catalog.py", tmp_path, OLD, listen_port=0) as old:
-        old.ask("host")
-        old.ask("put", "tea", 3)
+def test_a_state_under_a_key_with_caches_is_listed_backed_up_and_moved(tmp_path, old_files):
+    def write():
+        with Program(built(V0_8_0), "catalog.py", tmp_path, OLD, listen_port=0) as old:
+            old.ask("host")
+            old.ask("put", "tea", 3)
+
+    old_files("keys-with-caches", write)
     with Program(TODAY, "catalog.py", tmp_path, OLD, listen_port=0) as new:
         new.ask("host")
         new.ask("put", "milk", 1)

@@ -10,22 +10,22 @@ import shutil
 import time
 from contextlib import ExitStack
 from hashlib import sha256
-from random import Random
 
 import pytest
 
 from barrel_p2p.auth.endorsement import MAX_LINKS
 from harness.storage.postgres import Postgres
 from harness.waiting import block_until
-from upgrade.releases import COMMITS, TODAY, V0_1_0_FIRST, V0_2_0, V0_4_0, V0_5_0, V0_12_0, V0_13_0, between, built
+from upgrade.ledger import Ledger
+from upgrade.releases import COMMITS, TODAY, V0_1_0, V0_2_0, V0_4_0, V0_5_0, V0_12_0, V0_13_0, between, built
 from upgrade.running import Program, addresses
-from upgrade.scripts.samples import EVERYTHING, KEYS, LARGE, VALUES, describe
+from upgrade.scripts.samples import EVERYTHING, KEYS, LARGE, describe
 
 pytestmark = pytest.mark.timeout(600)
 
 SHOP, WAREHOUSE = "shop@127.0.0.1", "warehouse@127.0.0.1"
 DAY = 86_400
-WITH_SERVICES = COMMITS[1:]  # the first build of 0.1.0 has no reminders and no entities
+WITH_SERVICES = between(V0_1_0)  # the first build of 0.1.0 has no reminders and no entities
 
 
 def histories(commits):
@@ -66,35 +66,6 @@ def start(tmp_path):
         yield start
     assert [line for program in started for line in program.complaints() if not line.startswith("WARNING")] == []
     assert list(tmp_path.rglob("*.corrupt-*")) == []
-
-
-class Ledger:
-    """Draws writes, and knows what must be stored after them. Keys and values are positions in the samples."""
-
-    def __init__(self, without=()):
-        self._random = Random(7)
-        self._values = [number for number, value in enumerate(EVERYTHING) if not any(value is v for v in without)]
-        self.stored = {}
-        self.removed = set()
-
-    def writes(self, release):
-        """The first writer uses all keys and values. Later ones change a third, and bring back some removed keys."""
-        values = [number for number in self._values if release.commit != V0_1_0_FIRST or number <= len(VALUES)]
-        self._random.shuffle(values)
-        keys = self._random.sample(range(len(KEYS)), len(KEYS) // 3 if self.stored else len(KEYS))
-        puts = [(key, values[turn % len(values)]) for turn, key in enumerate(keys)]
-        self.stored.update(puts)
-        removals = list(self.stored)[-1::-4]
-        self.remove(removals)
-        return puts, removals
-
-    def remove(self, keys):
-        for key in keys:
-            del self.stored[key]
-        self.removed = {*self.removed, *keys} - self.stored.keys()
-
-    def described(self):
-        return {describe(KEYS[key]): describe(EVERYTHING[value]) for key, value in self.stored.items()}
 
 
 @histories(COMMITS)
@@ -231,7 +202,7 @@ def test_entities_begin_with_their_saved_states(history, end, heir, start):
 
 # --- what 0.2.0 has added ---------------------------------------------------------------------------------------------
 
-since_0_2_0 = pytest.mark.parametrize("commit", COMMITS[2:])
+since_0_2_0 = pytest.mark.parametrize("commit", between(V0_2_0))
 KIND = "support-chat.v2"
 
 
@@ -282,10 +253,10 @@ def test_a_node_remembers_the_kinds_that_have_saved_elsewhere(commit, start, tmp
 
 #: Since 0.5.0, a key with a list of small numbers gives its kind records, and so the layout 3.
 BACKUPS = [
-    (V0_2_0, 1),
+    *((commit, 1) for commit in between(V0_2_0, V0_2_0)),
     *((commit, 2) for commit in between(V0_2_0, V0_4_0)),
     *((commit, 3) for commit in between(V0_5_0, V0_12_0)),
-    *((commit, 4) for commit in COMMITS[COMMITS.index(V0_13_0) :]),
+    *((commit, 4) for commit in between(V0_13_0)),
 ]
 
 

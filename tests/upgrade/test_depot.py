@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from upgrade.releases import COMMITS, TODAY, V0_13_0, built
+from upgrade.releases import TODAY, V0_13_0, between, built
 from upgrade.running import OPS, Program, barrel
 
 pytestmark = pytest.mark.timeout(600)
-since_0_13_0 = pytest.mark.parametrize("commit", COMMITS[COMMITS.index(V0_13_0) :])
+since_0_13_0 = pytest.mark.parametrize("commit", between(V0_13_0))
 
 DEPOT = "depot@127.0.0.1"
 SCANS = 300  # Most of their replies are in pages.

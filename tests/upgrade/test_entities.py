@@ -12,7 +12,7 @@ import pytest
 
 from harness.net.switch import Switch
 from harness.waiting import block_until
-from upgrade.releases import COMMITS, TODAY, V0_1_0, built
+from upgrade.releases import RELEASES, TODAY, V0_1_0, built, needs_release
 from upgrade.running import Program, addresses
 
 pytestmark = pytest.mark.timeout(600)
@@ -30,6 +30,7 @@ class Hosts:
         self._peers = {f"shop@{machine.address}": (machine.address, 4433) for machine in machines}
         self._peers = self._peers or addresses([*NAMES, QUITO])
         self._programs = []
+        self._earlier_lives = 0
         self._lives = {}  # of the running nodes
         self._rounds = {}  # by life
         self.options = {"contact_nodes": NAMES}
@@ -37,7 +38,7 @@ class Hosts:
         self.running = {}
 
     def start(self, release, name):
-        life = self._lives[name] = len(self._programs)
+        life = self._lives[name] = self._earlier_lives + len(self._programs)
         options = {"listen_port": self._peers[name][1], "peers": self._peers, "life": life, **self.options}
         options["inside"] = self._insides.get(name, ())
         program = self._stack.enter_context(Program(release, "talker.py", self._directory, name, **options))
@@ -81,6 +82,14 @@ class Hosts:
     def rest_all(self):
         for name in self.running:
             self.rest(name)
+
+    def history(self):
+        return self._earlier_lives + len(self._programs), list(self._rounds.items())
+
+    def resume(self, history):
+        """Go on after the hosts that have written a fixture."""
+        lives, rounds = history
+        self._earlier_lives, self._rounds = lives - len(self._programs), dict(rounds)
 
     def check_states(self, program):
         expected = {life: list(range(rounds)) for life, rounds in self._rounds.items()}
@@ -166,13 +175,14 @@ def is_refused(program, reason):
     return reason in (program.ask("refusal", 1) or pytest.fail(f"{program} has answered without the newest states"))
 
 
+@needs_release(RELEASES[-2])
 @pytest.mark.parametrize("contact", [BERLIN, OSAKA], ids=["directly", "through the last release"])
 def test_a_new_host_beside_a_refused_host_starts_no_key_until_that_is_upgraded(hosts, last_release, contact):
     hosts.options["contact_nodes"] = [contact]
     if contact == OSAKA:
         hosts.start(last_release, OSAKA)
         hosts.running.clear()  # it hosts nothing
-    hosts.add(built(COMMITS[-2]), BERLIN)
+    hosts.add(built(RELEASES[-2]), BERLIN)
     hosts.rest_all()
     new = hosts.start(TODAY, QUITO)
     new.ask("host", {})
@@ -184,11 +194,15 @@ def test_a_new_host_beside_a_refused_host_starts_no_key_until_that_is_upgraded(h
     hosts.check_states(new)
 
 
-def test_a_stopped_cluster_of_0_1_0_starts_upgraded_and_the_host_with_the_oldest_states_is_first(hosts):
-    hosts.add(built(V0_1_0), *NAMES)
-    for name in NAMES:
-        hosts.stop(name)
-        hosts.go_on()
+def test_a_stopped_cluster_of_0_1_0_starts_upgraded_and_the_host_with_the_oldest_states_is_first(hosts, old_files):
+    def write():
+        hosts.add(built(V0_1_0), *NAMES)
+        for name in NAMES:
+            hosts.stop(name)
+            hosts.go_on()
+        return hosts.history()
+
+    hosts.resume(old_files("hosts-without-a-roster", write))
 
     first = hosts.start(TODAY, BERLIN)
     first.ask("host", {})
@@ -201,12 +215,17 @@ def test_a_stopped_cluster_of_0_1_0_starts_upgraded_and_the_host_with_the_oldest
     hosts.check("WARNING barrel_p2p.start ")  # The first host says why it waits, if the others are slow to start.
 
 
-def test_an_upgraded_seed_serves_its_own_states_while_it_looks_for_former_peers(hosts):
+def test_an_upgraded_seed_serves_its_own_states_while_it_looks_for_former_peers(hosts, old_files):
     hosts.options["contact_nodes"] = [BERLIN]
-    hosts.add(built(V0_1_0), BERLIN)
-    hosts.start(built(V0_1_0), LISBON).ask("meet", [BERLIN, LISBON])
-    hosts.running.pop(LISBON).terminate()
-    hosts.stop(BERLIN)
+
+    def write():
+        hosts.add(built(V0_1_0), BERLIN)
+        hosts.start(built(V0_1_0), LISBON).ask("meet", [BERLIN, LISBON])
+        hosts.running.pop(LISBON).terminate()
+        hosts.stop(BERLIN)
+        return hosts.history()
+
+    hosts.resume(old_files("seed-without-members", write))
     seed = hosts.start(TODAY, BERLIN)
     seed.ask("host", {})
     hosts.check_states(seed)

@@ -1,7 +1,7 @@
 """The programs of the last release run on today's code: its ``examples/``, and the programs on its pages.
 
-A program is left out while today's version has the same one and other tests run it. ``TEST_EXAMPLES=all`` runs those
-as well.
+A program is left out while today's version has the same one and other tests run it. ``TEST_ALL_RELEASES=1`` runs
+those as well.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from harness.net.ports import reserve_port
 from harness.waiting import block_until, until
 from upgrade.breaks import BREAKS
 from upgrade.programs import Program, programs
-from upgrade.releases import COMMITS, TODAY, Release, built
+from upgrade.releases import COMMITS, TODAY, TRIES_ALL, Release, built
 
 COOKIE = "my secret"  # of the programs
 BARREL = ("-m", "barrel_p2p.cli")
@@ -335,7 +335,7 @@ def key(program: Program) -> str:
 
 def distinct() -> Iterator[Any]:
     seen = {program.code() for program in programs(TODAY.tree)}
-    if os.environ.get("TEST_EXAMPLES") == "all":
+    if TRIES_ALL:
         seen.clear()
     for program in programs(built(COMMITS[-1]).tree):
         if program.code() not in seen and program.place != NEEDS_A_MODEL:

@@ -7,19 +7,22 @@ import pytest
 from upgrade.releases import TODAY, V0_3_0, V0_4_0, built, needs_release
 from upgrade.running import Program
 
-pytestmark = [pytest.mark.timeout(600), needs_release(V0_4_0)]
+pytestmark = pytest.mark.timeout(600)
 
 
-def test_entities_maps_and_retries_find_the_data_of_either_release(tmp_path):
+def test_entities_maps_and_retries_find_the_data_of_either_release(tmp_path, old_files):
     def run(release):
         return Program(release, "roles.py", tmp_path, "site@127.0.0.1")
 
-    for commit, users, amount in (V0_3_0, ["old", "both", "gone"], 1), (V0_4_0, ["new", "both"], 10):
-        with run(built(commit)) as site:
-            for user in users:
-                site.ask("visit", user, amount)
-                site.ask("order", user)
-            site.terminate()
+    def write():
+        for commit, users, amount in (V0_3_0, ["old", "both", "gone"], 1), (V0_4_0, ["new", "both"], 10):
+            with run(built(commit)) as site:
+                for user in users:
+                    site.ask("visit", user, amount)
+                    site.ask("order", user)
+                site.terminate()
+
+    old_files("enum-keys", write)
 
     with run(TODAY) as site:
         for user, amount in ("old", 1), ("new", 10):
@@ -45,7 +48,8 @@ def test_entities_maps_and_retries_find_the_data_of_either_release(tmp_path):
             assert site.ask("under_numbers", user) == [1, 1]
 
 
-def test_a_program_of_the_last_release_keeps_both_keys_and_can_go_back(tmp_path):
+@needs_release(V0_4_0)
+def test_a_program_of_0_4_0_keeps_both_keys_and_can_go_back(tmp_path):
     for count, release in enumerate([built(V0_4_0), TODAY, built(V0_4_0), TODAY], 1):
         with Program(release, "roles.py", tmp_path, "site@127.0.0.1") as site:
             assert site.ask("visit_numbers", "ann") == [count, count]

@@ -8,7 +8,7 @@ import pytest
 
 from harness.storage.postgres import Postgres
 from harness.waiting import block_until
-from upgrade.releases import COMMITS, TODAY, V0_2_0, V0_12_0, built
+from upgrade.releases import TODAY, V0_2_0, V0_3_0, V0_12_0, built, needs_release, since
 from upgrade.running import Program, addresses
 
 pytestmark = pytest.mark.timeout(600)
@@ -74,25 +74,33 @@ def test_retries_pass_between_two_releases(start, last_release):
     assert old.ask("add", None) == [3] * 8
 
 
-def test_the_replies_and_holds_of_nested_calls_of_0_12_0_open(start):
-    old = start(built(V0_12_0), "bank.py", "shop@127.0.0.1")
-    old.ask("host_tills")
-    replies = old.ask("pay_all", "first")
-    old.kill()
+def test_the_replies_and_holds_of_nested_calls_of_0_12_0_open(start, old_files):
+    def write():
+        old = start(built(V0_12_0), "bank.py", "shop@127.0.0.1")
+        old.ask("host_tills")
+        replies = old.ask("pay_all", "first")
+        old.kill()
+        return replies
+
+    replies = old_files("nested-calls", write)
     new = start(TODAY, "bank.py", "shop@127.0.0.1")
     new.ask("host_tills")
     assert new.ask("pay_all", "first") == replies
     assert new.ask("add", None) == [len(replies) + 1] * 8
 
 
-@pytest.mark.parametrize("commit", COMMITS[3:])
-def test_the_slot_of_a_worker_and_its_backup_have_whole_records(start, commit):
-    old = start(built(commit), "bank.py", "web-{slot}@127.0.0.1", slots=4)
-    name, replies = old.ask("name"), old.ask("deposit", "first", DAY)
-    old.ask("deposit", "second", DAY)
-    accounts = old.ask("accounts")
-    old.ask("backup", "accounts.backup")
-    old.kill()
+@pytest.mark.parametrize("commit", since(V0_3_0))
+def test_the_slot_of_a_worker_and_its_backup_have_whole_records(start, commit, old_files):
+    def write():
+        old = start(built(commit), "bank.py", "web-{slot}@127.0.0.1", slots=4)
+        name, replies = old.ask("name"), old.ask("deposit", "first", DAY)
+        old.ask("deposit", "second", DAY)
+        accounts = old.ask("accounts")
+        old.ask("backup", "accounts.backup")
+        old.kill()
+        return name, replies, accounts
+
+    name, replies, accounts = old_files(f"records-{commit}", write)
     worker = start(TODAY, "bank.py", "web-{slot}@127.0.0.1", slots=4)
     other = start(TODAY, "bank.py", "other@127.0.0.1")
     other.ask("restore", "accounts.backup")
@@ -102,15 +110,29 @@ def test_the_slot_of_a_worker_and_its_backup_have_whole_records(start, commit):
         assert program.ask("accounts") == accounts
 
 
-@either_store
-def test_the_reminders_of_0_2_0_are_neither_lost_nor_doubled(start, last_release):
-    """One host returns with the last release, so two releases move the reminders at once."""
+def plan_on_0_2_0(start):
     hosts = [start(built(V0_2_0), "alarms.py", name) for name in NAMES]
     hosts[0].ask("see_hosts", NAMES)
     hosts[0].ask("plan", "tomorrow", DAY)
     for host in hosts:
         host.kill()
-    old, new = hosts = [start(last_release, "alarms.py", BERLIN), start(TODAY, "alarms.py", LISBON)]
+
+
+def test_the_reminders_of_0_2_0_are_neither_lost_nor_doubled(start, last_release, old_files):
+    old_files("reminders-of-entities", lambda: plan_on_0_2_0(start))
+    move_reminders(start, last_release)
+
+
+@needs_release(V0_2_0)
+@pytest.mark.parametrize("store", ["postgres"], indirect=True)
+def test_the_reminders_of_0_2_0_move_into_postgres(start, last_release):
+    plan_on_0_2_0(start)
+    move_reminders(start, last_release)
+
+
+def move_reminders(start, last_release):
+    """One host returns with the last release, so two releases move the reminders at once."""
+    old, new = start(last_release, "alarms.py", BERLIN), start(TODAY, "alarms.py", LISBON)
     old.ask("see_hosts", NAMES)
     old.ask("plan", "now", 0)
     old.ask("plan", "next week", 7 * DAY)

@@ -15,7 +15,7 @@ from contextlib import ExitStack
 import pytest
 
 from harness.erlang.nodes import Epmd
-from upgrade.releases import TODAY
+from upgrade.releases import TODAY, only_before_a_release
 from upgrade.running import Program, addresses
 from upgrade.scripts.samples import KEYS, describe
 
@@ -194,7 +194,7 @@ class Cluster:
 
 
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("carrier", ["barrel_p2p", "inet_tcp"])
+@pytest.mark.parametrize("carrier", ["barrel_p2p", pytest.param("inet_tcp", marks=only_before_a_release)])
 def test_three_nodes_are_upgraded_one_by_one_under_load(carrier, last_release, tmp_path):
     with ExitStack() as stack:
         cluster = Cluster(tmp_path, carrier, stack)

@@ -36,15 +36,18 @@ def test_the_last_release_gets_back_a_field_that_today_has_kept(last_release):
     assert run(last_release, "tier: str = 'free'", "decode(data)", kept) == "Account(visits=1, tier='paid')"
 
 
-def test_objects_of_an_unregistered_class_stay_stored_and_open_with_the_line_of_the_error(tmp_path):
+def test_objects_of_an_unregistered_class_stay_stored_and_open_with_the_line_of_the_error(tmp_path, old_files):
     def start(release):
         return Program(release, "prices.py", tmp_path, "shop@127.0.0.1")
 
-    line = "@barrel_p2p.sendable('prices:Price')"
-    with start(built(V0_12_0)) as shop:
-        shop.ask("fill")
-        shop.terminate()
+    def write():
+        with start(built(V0_12_0)) as shop:
+            shop.ask("fill")
+            shop.terminate()
 
+    old_files("unregistered-class", write)
+
+    line = "@barrel_p2p.sendable('prices:Price')"
     with start(TODAY) as shop:
         for place in "state", "map":
             error = shop.ask("read", place)

@@ -79,9 +79,9 @@ class Postgres:
         host = f"[{self.address}]" if ":" in self.address else self.address
         return f"postgresql://{USER}:{PASSWORD}@{host}:{self.port}/{database}"
 
-    def new_database(self) -> str:
+    def new_database(self, name: str | None = None) -> str:
         """Make an empty database, and return its URL."""
-        name = f"shop{next(self._numbers)}"
+        name = name or f"shop{next(self._numbers)}"
         self.sql(f"CREATE DATABASE {name} OWNER {USER}")
         return self.url(name)
 
@@ -93,8 +93,18 @@ class Postgres:
 
     def sql(self, statement: str, database: str = "postgres") -> str:
         """Run a statement as the superuser. This uses a Unix socket, so it works across namespaces."""
-        place = ["-h", str(self._directory), "-p", str(self.port), "-U", "postgres", "-d", database]
-        return _run([str(programs() / "psql"), "-XAtq", *place, "-c", statement])
+        return _run([str(programs() / "psql"), "-XAtq", *self._place(database), "-c", statement])
+
+    def dump(self, database: str) -> str:
+        lines = _run([str(programs() / "pg_dump"), *self._place(database)]).splitlines()
+        # Another version of the server may lack these settings and commands.
+        return "\n".join(line for line in lines if not line.startswith(("SET ", "\\restrict", "\\unrestrict")))
+
+    def restore(self, database: str, dump: str) -> None:
+        _run([str(programs() / "psql"), "-Xq", "-v", "ON_ERROR_STOP=1", *self._place(database)], dump)
+
+    def _place(self, database: str) -> list[str]:
+        return ["-h", str(self._directory), "-p", str(self.port), "-U", "postgres", "-d", database]
 
     def start(self) -> None:
         """Start the server unless it runs, and wait until it accepts connections."""
@@ -202,7 +212,7 @@ def _as_owner() -> list[str]:
     return ["setpriv", f"--reuid={_owner().pw_uid}", f"--regid={_owner().pw_gid}", "--clear-groups"]
 
 
-def _run(command: list[str]) -> str:
-    done = subprocess.run(command, capture_output=True, text=True, cwd="/", timeout=LIMIT)
+def _run(command: list[str], text: str | None = None) -> str:
+    done = subprocess.run(command, input=text, capture_output=True, text=True, cwd="/", timeout=LIMIT)
     assert done.returncode == 0, done.stderr
     return done.stdout.strip()

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import os
 import sys
+import time
 import traceback
 
 PATIENCE = 60.0  # seconds; a busy machine must not make anything fail
@@ -16,7 +18,26 @@ def settings() -> dict:
     logging.basicConfig(level="INFO", format="%(levelname)s %(name)s %(asctime)s %(message)s")
     options = json.loads(sys.argv[1])
     options["peers"] = {name: tuple(address) for name, address in options.get("peers", {}).items()}
+    if "TEST_CLOCK_BEHIND_S" in os.environ:
+        set_clock_back(float(os.environ["TEST_CLOCK_BEHIND_S"]) / 86_400)
+    if "TEST_LASTING_CERTIFICATES" in os.environ:
+        prolong_certificates()
     return options
+
+
+def set_clock_back(days: float) -> None:
+    """Tombstones last for up to a day, and the time of those of reminders is no option."""
+    time_ns = time.time_ns
+    time.time_ns = lambda: time_ns() - round(days * 86_400e9)
+    time.time = lambda: time.time_ns() / 1e9
+
+
+def prolong_certificates() -> None:
+    """A node checks its certificate by the real clock, and would replace that of a fixture after a year."""
+    from cryptography.x509 import CertificateBuilder
+
+    not_valid_after = CertificateBuilder.not_valid_after
+    CertificateBuilder.not_valid_after = lambda builder, end: not_valid_after(builder, end.replace(2400))
 
 
 async def obey(program: object) -> None:

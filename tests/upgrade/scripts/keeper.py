@@ -6,9 +6,8 @@ Keys and values are named by their positions in the lists of samples.
 from __future__ import annotations
 
 import asyncio
-import time
 
-from commands import PATIENCE, obey, settings, until
+from commands import PATIENCE, obey, set_clock_back, settings, until
 from samples import EVERYTHING, KEYS, describe
 
 import barrel_p2p
@@ -88,8 +87,8 @@ class Keeper:
 
         await until(lambda: entries() == waiting, f"{waiting} reminders are left, and no tombstone")
 
-    async def host(self, kind):
-        self.node.entities.register(kind, Drawer)
+    async def host(self, kind, store=None):
+        self.node.entities.register(kind, Drawer, **({"store": store} if store else {}))
 
     async def back_up(self, kind, file):
         return await self.node.entities.backup(kind, file)
@@ -119,13 +118,6 @@ class Keeper:
     async def read_states(self, kind):
         states = [(key, await call(barrel_p2p.entity(kind, key), "read", timeout=PATIENCE)) for key in KEYS]
         return {describe(key): describe(state) for key, state in states if state is not None}
-
-
-def set_clock_back(days: float) -> None:
-    """Tombstones last for up to a day, and the time of those of reminders is no option."""
-    time_ns = time.time_ns
-    time.time_ns = lambda: time_ns() - round(days * 86_400e9)
-    time.time = lambda: time.time_ns() / 1e9
 
 
 async def main() -> None:
