@@ -21,6 +21,7 @@ PYTEST_FREE_THREADED := .ci/newest free-threaded
 PYTEST_UPGRADE       := $(PYTEST) -m upgrade
 COLLECT              := --collect-only -q > $(VENV)/collect.log 2>&1 || { grep -v '^tests/.*: [0-9]*$$' $(VENV)/collect.log; exit 1; }
 logged                = > $(1) 2>&1 || { cat $(1); exit 1; }
+CASES_OPTION         := $(if $(filter fewer,$(CASES)),--fewer-cases)
 workers               = -n $(or $(WORKERS),$(1)) --dist worksteal
 
 .DEFAULT_GOAL := help
@@ -90,11 +91,14 @@ test-threads: free-threaded  ## clippy and the tests of threads, on Python 3.14t
 	.ci/newest cargo clippy --profile quick -- -D warnings
 	$(PYTEST_FREE_THREADED) -m free_threaded $(call workers,2)
 
-test-free-threaded: test-threads  ## `make test-threads`, and then all quick tests on that Python
+test-free-threaded: test-threads  ## `make test-threads`, and then the quick tests on that Python, except simulations and properties without threads
 	$(PYTEST_FREE_THREADED) -m "not slow" $(call workers,4)
 
-test-upgrade: releases erlang  ## Build the releases from the history; check their programs, their files and a rolling upgrade
+test-upgrade: releases erlang postgres  ## The files of every release; the programs and a rolling upgrade of the last one (TEST_ALL_RELEASES=1 builds all)
 	@$(PYTEST_UPGRADE) $(call workers,3)
+
+upgrade-fixtures: setup postgres  ## Let the releases write the missing archives of tests/upgrade/fixtures
+	TEST_WRITE_FIXTURES=1 $(PYTEST_UPGRADE) -k fixture
 
 test-released: releases postgres  ## The last release's own tests of its public API, on today's code
 	@$(BIN)/python tests/upgrade/released.py $(call workers,4)
@@ -262,7 +266,7 @@ bench-load: optimized postgres  ## Three hosts at three times their capacity (so
 ##@ A release
 
 release-check:  ## All checks of a release (root only, some hours)
-	TEST_ALL_RELEASES=1 .ci/run
+	TEST_ALL_RELEASES=1 CASES=all .ci/run
 	.ci/run audit docs test-released test-newest-python test-free-threaded test-as-user test-windows test-tools test-allocator alerts fuzz-quick fuzz oracle sim sim-large sim-long sim-seeds sim-shifts sim-sick sim-recovery chaos
 	$(MAKE) sim-shifts SHIFTS="4 20" QUICK=1
 	$(MAKE) workloads SEEDS=50
@@ -315,10 +319,10 @@ test-slow: test-slow-cpu-bound test-slow-real-time
 
 test-slow-cpu-bound: setup programs
 	$(CARGO_TEST) -- --ignored
-	$(PYTEST) -m "cpu_bound and slow and not large" $(call workers,auto)
+	$(PYTEST) -m "cpu_bound and slow and not large" $(CASES_OPTION) $(call workers,auto)
 
 test-slow-real-time: setup programs
-	$(PYTEST) -m "slow and not cpu_bound" $(call workers,4)
+	$(PYTEST) -m "slow and not cpu_bound" $(CASES_OPTION) $(call workers,4)
 
 test-newest-erlang: setup newest
 	$(PYTEST_NEWEST_ERLANG) $(call workers,4)

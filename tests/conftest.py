@@ -33,7 +33,7 @@ from hypothesis import HealthCheck, Phase, settings
 
 from barrel_p2p.support.log_limit import LIMIT
 from barrel_p2p.testing.memory import directory_in_memory
-from harness import async_tests, cpu_timeout, needs, pauses, shifts, single_hosts, slow_path, stages, tiers
+from harness import async_tests, cpu_timeout, fewer_cases, needs, pauses, shifts, single_hosts, slow_path, stages, tiers
 from harness.async_tests import async_fixture
 from harness.cluster import Cluster, new_cluster
 from harness.erlang.nodes import Epmd
@@ -73,7 +73,8 @@ os.environ["ERL_AFLAGS"] = "+sbwt none +sbwtdcpu none +sbwtdio none"
 
 
 def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
-    pluginmanager.register(tiers)  # It has options of its own.
+    for plugin in tiers, fewer_cases:  # They have options of their own.
+        pluginmanager.register(plugin)
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -39,6 +39,7 @@ EXCEPTIONS = {
 SLOW_FILE = re.compile(rb"^pytestmark = .*mark\.slow\b", re.MULTILINE)
 #: The second QUIC stack needs its pinned version of aioquic, which has no build for free-threaded Python.
 USES_AIOQUIC = re.compile(rb"^from (aioquic|foreign|harness\.distribution\.beside_foreign)\b", re.MULTILINE)
+USES_THREADS = re.compile(rb"\b(threading|to_thread|run_in_executor|ThreadPoolExecutor|mark\.free_threaded)\b")
 
 
 @cache
@@ -62,7 +63,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if collection_path == TESTS / "windows" and stage != "wine":
         return True
     is_test_file = collection_path.match("test_*.py")
-    if "TEST_WITHOUT_GIL" in os.environ and is_test_file and USES_AIOQUIC.search(collection_path.read_bytes()):
+    if "TEST_WITHOUT_GIL" in os.environ and is_test_file and not _suits_free_threading(collection_path):
         return True
     if config.getoption("markexpr") == "not slow" and is_test_file:
         return True if SLOW_FILE.search(collection_path.read_bytes()) else None
@@ -72,6 +73,14 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if any(stage in markers_by_folder(file) or f"mark.{stage}".encode() in file.read_bytes() for file in files):
         return None  # pytest's own rules decide
     return True
+
+
+def _suits_free_threading(file: Path) -> bool:
+    """A simulation or a property in one thread runs alike with and without the GIL."""
+    source = file.read_bytes()
+    if "cpu_bound" in markers_by_folder(file) and not USES_THREADS.search(source):
+        return False
+    return not USES_AIOQUIC.search(source)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -1,6 +1,9 @@
-"""What ``make test`` selects."""
+"""What ``make test`` and the stages of CI select."""
 
+import os
 import re
+import subprocess
+import sys
 
 import pytest
 
@@ -40,3 +43,31 @@ def test_each_feature_of_the_readme_has_a_quick_test_on_real_nodes():
 )
 def test_a_feature_is_a_word_in_the_singular_or_plural(feature, test, is_selected):
     assert bool(pattern_for(feature).search(test)) == is_selected
+
+
+@pytest.mark.slow
+def test_fewer_cases_keep_each_value_and_each_row_of_a_table(tmp_path):
+    (tmp_path / "test_shop.py").write_text(
+        """
+import pytest
+
+@pytest.fixture(params=["embedded", "postgres"])
+def store(request): ...
+
+@pytest.mark.parametrize("fault", ["kill", "freeze", "cut"])
+def test_product(fault, store): ...
+
+@pytest.mark.parametrize(("left", "right"), [(0, 0), (0, 1), (1, 0), (1, 1)])
+def test_table(left, right): ...
+
+def test_plain(): ...
+"""
+    )
+    command = [sys.executable, "-m", "pytest", "-p", "harness.fewer_cases", "--fewer-cases", "--collect-only", "-q"]
+    environ = os.environ | {"PYTHONPATH": str(ROOT / "tests"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    environ.pop("PYTEST_ADDOPTS", None)
+    listed = subprocess.check_output(command, cwd=tmp_path, env=environ, text=True)
+    assert re.findall(r"::test_(.*)", listed) == [
+        *("product[embedded-kill]", "product[embedded-cut]", "product[postgres-freeze]"),
+        *("table[0-0]", "table[0-1]", "table[1-0]", "table[1-1]", "plain"),
+    ]
