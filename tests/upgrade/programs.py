@@ -12,6 +12,8 @@ from upgrade.names import pages
 
 BLOCK = re.compile(r"^```python\n(.*?)^```", re.MULTILINE | re.DOTALL)
 COMPLETE = re.compile(r"\A# test_\w+\.py\n|^ *(asyncio|barrel_p2p)\.run\(.*\n\Z", re.MULTILINE)
+#: The named files of this page talk to each other.
+ONE_PROGRAM = "two-machines.md"
 PRINTS = re.compile(r"# prints: (.*)")
 
 
@@ -50,15 +52,13 @@ def programs(tree: Path) -> Iterator[Program]:
         yield Program(f"examples/{folder.name}", files, _output((folder / "README.md").read_text()))
     for page in pages(tree):
         text = page.read_text()
-        together: dict[str, str] = {}  # the programs of a tutorial talk to each other
+        together: dict[str, str] = {}
         for block in BLOCK.finditer(text):
             named = re.match(r"# (\w+\.py)\n", block[1])
             body = block[1][named.end() if named else 0 :]
-            if not COMPLETE.search(block[1]) or any(source.endswith(body) for source in quoted):
-                continue
-            if named and page.parent.name == "tutorials":
+            if named and page.name == ONE_PROGRAM:
                 together[named[1]] = block[1]
-            else:
+            elif COMPLETE.search(block[1]) and not any(source.endswith(body) for source in quoted):
                 line = text.count("\n", 0, block.start()) + 2
                 yield Program(f"{page.relative_to(tree)}:{line}", {named[1] if named else "main.py": block[1]}, [])
         if together:

@@ -79,12 +79,14 @@ class Stage(ExitStack):
         erlang.eval(f"erlang:set_cookie('{cookie}').")
         return erlang
 
-    def visit(self, name: str, story: Callable[[Node], Any]) -> Any:
+    def visit(self, name: str, story: Callable[[Node], Any], *, has_cookie: bool = True) -> Any:
         """Join the node ``name``, and run ``story`` on the visitor."""
 
         async def main() -> Any:
             data = self.directory / "data"
-            options = {"cookie": COOKIE, "data_dir": data / "visitor", "discovery_dir": data / "discovery"}
+            options = {"data_dir": data / "visitor", "discovery_dir": data / "discovery"}
+            if has_cookie:  # Otherwise both nodes use the secret of the user.
+                options["cookie"] = COOKIE
             await until((data / "discovery" / f"{name}.endpoint").exists, 90)
             async with Node("visitor@127.0.0.1", **options) as node:
                 await node.join(name)
@@ -185,20 +187,22 @@ def relay(stage: Stage) -> None:
     assert [stage.run("swap.py"), stage.run("watchdog.py")] == stage.program.promised
 
 
-def first_cluster(stage: Stage) -> None:
-    promised, farewell, _ = stage.program.promised
-    bob = stage.start("bob.py")
-    line_with(bob, "listens")
-    alice = stage.start("alice.py")
-    assert "".join(alice.stdout.readline() for _ in promised.splitlines()) == promised
-    bob.send_signal(signal.SIGINT)
-    assert alice.stdout.read() == farewell
-    assert alice.wait() == 0
+def two_machines(stage: Stage) -> None:
+    """One worker stands for both machines."""
+    source = stage.program.files["archive.py"]
+    (stage.directory / "archive.py").write_text(source.replace("port=9100", "port=0"))
+    (stage.directory / "files").mkdir()
+    stage.environ["BARREL_CONTACT_NODES"] = "archive@127.0.0.1"
+    stage.node("archive@127.0.0.1", "archive:main")
+    stage.visit("archive@127.0.0.1", lambda node: until(lambda: node.registry.lookup("archive"), 90))
+    stored = stage.run("upload.py", "upload.py").removeprefix("archive@127.0.0.1 has ").strip()
+    assert (stage.directory / stored).read_text() == stage.program.files["upload.py"]
 
 
 def counter(stage: Stage) -> None:
     stage.start("bob.py")
-    assert stage.visit("bob@127.0.0.1", lambda node: call(("counter", "bob@127.0.0.1"), 42, timeout=30)) == 42
+    bob = "bob@127.0.0.1"
+    assert stage.visit(bob, lambda node: call(("counter", bob), 42, timeout=30), has_cookie=False) == 42
 
 
 def pool(stage: Stage) -> None:
@@ -270,15 +274,6 @@ def on_this_machine(stage: Stage) -> None:
     )
 
 
-def dashboard(stage: Stage) -> None:
-    port = reserve_port()  # the page's port may be taken
-    source = stage.program.files["main.py"]
-    assert "port=8000" in source
-    stage.start("-c", source.replace("port=8000", f"port={port}"))
-    block_until(lambda: get(f"http://127.0.0.1:{port}/healthz"), 90)
-    assert "shop@127.0.0.1" in get(f"http://127.0.0.1:{port}/")
-
-
 def beside_erlang(stage: Stage) -> None:
     erlang = stage.erlang(Erlang, "erl", "secret")
     erlang.eval("register(echo, spawn(fun L() -> receive {From, M} -> From ! {echo, M}, L() end end)).")
@@ -316,16 +311,15 @@ STORIES: dict[str, Callable[[Stage], None]] = {
     "examples/relay": relay,
     "examples/upstreams": upstreams,
     "examples/web": web,
-    "docs/how-to/ports.md db.py": on_this_machine,
-    "docs/how-to/ports.md web.py": on_this_machine,
-    "docs/tutorials/first-cluster.md": first_cluster,
-    "docs/how-to/dashboard.md main.py": dashboard,
+    "docs/how-to/streams.md db.py": on_this_machine,
+    "docs/how-to/streams.md web.py": on_this_machine,
+    "docs/guide/two-machines.md": two_machines,
     "docs/how-to/erlang-cluster.md join.py": beside_erlang,
     "docs/how-to/erlang-cluster.md member.py": beside_erlang,
     "docs/reference/programs.md bob.py": counter,
 }
 NEEDS_A_MODEL = "examples/embeddings"
-SHOW_A_CRASH = re.compile(r'raise (RuntimeError\("a bug"\)|ConnectionRefusedError|ValueError\(f"page)')
+SHOW_A_CRASH = re.compile(r'raise ValueError\(f?"(page|.*paper)')
 
 
 def key(program: Program) -> str:
@@ -369,3 +363,4 @@ def test_the_programs_of_a_release_are_found(last_release: Release) -> None:
     found = {key(program) for program in programs(last_release.tree)}
     assert {"README.md main.py", "examples/chat"} <= found
     assert any(place.startswith("docs/how-to/test-a-cluster.md test_") for place in found)
+    assert STORIES.keys() <= found, "a page has moved, so its program would run without its story"
