@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from barrel_p2p.cluster.reminders.runs import NEW_OWNER_DELAY_S
+from barrel_p2p.cluster.reminders.runs import JOIN_DELAY_S, NEW_OWNER_DELAY_S
 from barrel_p2p.testing.world import World
 
 
@@ -42,6 +42,32 @@ def test_a_lone_node_runs_a_new_reminder_at_once_after_each_start():
         await remind(host, "tomorrow", 86_400)
         await host.restart()
         assert await runs.lateness(host, "second") < 0.1
+
+    World().play(play)
+
+
+def test_a_lone_node_begins_a_schedule_after_a_second():
+    async def play(world):
+        runs = []
+        host = await world.start("alone")
+        began = world.now
+        await host.run(lambda: host.node.reminders.every("tick", lambda: runs.append(world.now), seconds=1))
+        await world.until(lambda: runs)
+        assert runs[0] - began < JOIN_DELAY_S + 0.1
+
+    World().play(play)
+
+
+def test_nodes_that_set_a_schedule_and_then_join_make_each_run_once():
+    async def play(world):
+        runs = []
+        hosts = [await world.start(name) for name in ("first", "second")]
+        for host in hosts:
+            await host.run(lambda node: node.reminders.every("tick", runs.append, seconds=0.1), host.node)
+        await asyncio.sleep(JOIN_DELAY_S / 2)
+        await hosts[1].run(hosts[1].node.join, hosts[0].name)
+        await asyncio.sleep(NEW_OWNER_DELAY_S + 1)
+        assert len(runs) == len(set(runs)) > 10
 
     World().play(play)
 

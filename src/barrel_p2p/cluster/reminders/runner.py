@@ -311,8 +311,9 @@ class Runner(Driver):
         parts = [part for part in range(RING_SIZE) if owners(nodes, part, 1) == [self._context.name]]
         if isinstance(work, Schedule):
             work.record_owner(partition((work.kind,)) in parts)
-        is_private = self._starts_alone() and not isinstance(work, Schedule)  # Each node makes a schedule's jobs.
-        self.tell(runs.Owned(work.kind, parts, is_private))
+        # Each node makes a schedule's jobs by itself. So a cluster that this node is about to join may have them too.
+        delay_s = runs.JOIN_DELAY_S if isinstance(work, Schedule) else 0.0
+        self.tell(runs.Owned(work.kind, parts, self._starts_alone(), delay_s))
 
     def follow_placement(self) -> None:
         """The reminders of subscribers may have other owners, or a first listener."""

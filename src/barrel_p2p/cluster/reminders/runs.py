@@ -27,6 +27,7 @@ from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.support.tables import remove_inner
 
 NEW_OWNER_DELAY_S: Final = 5.0  # news of a node travels up to a second per hop
+JOIN_DELAY_S: Final = 1.0  # covers the handshake of a ``join`` that follows the program's call of ``every``
 RETRY_S: Final = 1.0  # The poll interval for due reminders that wait for something.
 CLOCK_CHECK_MS: Final = 60_000  # The longest time between two checks of the wall clock, which may be set.
 PER_TURN: Final = 50  # reminders that run in one turn of the event loop; takes some 3 ms
@@ -62,11 +63,13 @@ class Owned(Struct, frozen=True):
 
     Attributes:
         is_private: Until ``Joined``, no other node can know a job of the kind that is due within ``NEW_OWNER_DELAY_S``.
+        private_delay_s: How long the jobs of a private kind still wait.
     """
 
     kind: str
     parts: Iterable[int]
     is_private: bool = False
+    private_delay_s: float = 0.0
 
 
 class Joined(Struct, frozen=True):
@@ -171,7 +174,7 @@ class Runs(TableMachine[Event, Action]):
 
     def _on_owned(self, event: Owned) -> None:
         kind = self._kinds.setdefault(event.kind, _Kind())
-        wait_s = 0 if event.is_private and not self._has_joined else NEW_OWNER_DELAY_S
+        wait_s = event.private_delay_s if event.is_private and not self._has_joined else NEW_OWNER_DELAY_S
         kind.ours = {part: kind.ours.get(part, self._now + wait_s) for part in event.parts}
         if kind.due:
             self._wake("turn", 0)
