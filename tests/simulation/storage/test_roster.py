@@ -10,7 +10,7 @@ from barrel_p2p.storage.embedded.compare import Interrupted, pull
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.storage.embedded.wire import List
 from harness.internals import service_of
-from harness.logs import logged
+from harness.logs import logged, warnings_of
 from harness.storage.histories import KIND, LEASE, Lines, is_settled, roster_of
 from harness.stories import story
 
@@ -402,6 +402,27 @@ async def test_the_last_holder_says_that_it_keeps_the_states(world):
     await ask(old, "before")
     await old.stop()
     assert len(logged(world, "no other host has taken over")) == 1
+
+
+@pytest.mark.parametrize("is_at_once", [True, False])
+@story
+async def test_a_full_stop_logs_no_warning_about_the_states(world, is_at_once):
+    hosts = await hosts_of(world, 3)
+    await ask(hosts[0], "before")
+    for group in [hosts] if is_at_once else [[host] for host in hosts]:
+        await asyncio.gather(*(host.stop() for host in group))
+    assert not warnings_of(world, "saved states")
+
+
+@story
+async def test_a_host_warns_if_the_hosts_that_stay_cannot_take_over(world):
+    leaving, _, *killed = await hosts_of(world, 5)
+    await ask(leaving, "before")
+    for host in killed:
+        host.kill()
+    await asyncio.sleep(2 * LEASE)
+    await leaving.stop()
+    assert len(warnings_of(world, "no other host has taken over the saved states")) == 1
 
 
 @pytest.mark.slow

@@ -200,9 +200,18 @@ class KindStore:
                 text = "%s stops, and no other host has taken over the saved states of %r. A client's copy is lost"
                 log.error(text, self._context.name, self.driver.kind)
                 return
-            text = "%s stops, and no other host has taken over the saved states of %r. They stay in %s on its disk"
-            level = logging.WARNING if roster.number > 0 or len(self._members.members()) > 1 else logging.INFO
+            if self._is_full_stop():
+                level = logging.INFO
+                text = "%s stops with its cluster, and keeps the saved states of %r in %s for its next start"
+            else:
+                level = logging.WARNING
+                text = "%s stops, and no other host has taken over the saved states of %r. They stay in %s on its disk"
             log.log(level, text, self._context.name, self.driver.kind, self.driver.file.name)
+
+    def _is_full_stop(self) -> bool:
+        """Whether no member stays that could miss the states."""
+        leaving = {name for name, status in self.machine.peers.statuses.items() if status.leaves}
+        return leaving.issuperset(self._members.python_members())
 
     # --- for operators ------------------------------------------------------------------------------------------------
 
