@@ -32,7 +32,7 @@ from barrel_p2p.process.current import current
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import OURS
 from barrel_p2p.process.stacks import waits_at
-from barrel_p2p.registry.state import Service, is_internal
+from barrel_p2p.registry.state import Service
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.storage.embedded.service import EmbeddedStore
 from barrel_p2p.support.cuts import cut_name, cut_text
@@ -117,7 +117,7 @@ class Observer:
 
     def _directory(self) -> dict[Atom, Any]:
         registry = self._node.registry
-        names = [name for name in registry.list() if not is_internal(name)]
+        names = registry.list()
         listed = [(name, registry.lookup(name)) for name in names[:MAX_SERVICES]]
         labelled = (one for _, instances in listed for one in instances[:MAX_INSTANCES] if one.meta)
         now = time.time()

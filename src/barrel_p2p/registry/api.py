@@ -20,7 +20,7 @@ from barrel_p2p.process.threads import loop_only
 from barrel_p2p.process.time_slice import cooperative
 from barrel_p2p.process.watch import Watch
 from barrel_p2p.registry.service import RegistryService, Services, copied, for_program, name_key
-from barrel_p2p.registry.state import Service
+from barrel_p2p.registry.state import Service, is_of_program
 from barrel_p2p.registry.subscribers import ALL_NAMES, Filter
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.waiting import wait_until
@@ -189,8 +189,12 @@ class Registry:
         return next((s for s in self.lookup(service.name) if (s.node, s.pid) == (service.node, service.pid)), None)
 
     def list(self) -> list[Any]:
-        """The names of all services that this node knows: the sorted atoms, the sorted binaries, then other terms."""
-        return [copied(name) for name in self._service.names()]
+        """The names of the services that this node knows, without those of the library itself.
+
+        Returns:
+            The sorted atoms, the sorted binaries, then other terms.
+        """
+        return [copied(name) for name in self._service.names() if is_of_program(name)]
 
     # --- events -------------------------------------------------------------------------------------------------------
 

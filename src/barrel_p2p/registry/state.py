@@ -31,6 +31,8 @@ from barrel_p2p.term.types import Atom, Pid
 MAX_REASON: Final = 1024  # bytes, roughly, of an exit reason that other nodes are told
 REASON_KEY: Final = (Atom("$down"), Atom("$reason"))
 
+RESERVATION: Final = "barrel_p2p_reminder_claim:"  # the prefix of the service of a node that works on a reminder
+
 SERVICE_ENTRY: Final = Atom("service_entry")
 NODEDOWN: Final = Atom("nodedown")
 UNKNOWN: Final = Atom("unknown")
@@ -236,6 +238,11 @@ class RegistryState:
 def is_internal(name: Any) -> bool:
     """Whether a service belongs to the library, such as those of the hosts of entities."""
     return isinstance(name, Atom) and name.startswith("barrel_p2p_")
+
+
+def is_of_program(name: Any) -> bool:
+    """Whether a service is neither ``is_internal`` nor a reservation, whose name is a text and not an atom."""
+    return not (is_internal(name) or (isinstance(name, str) and name.startswith(RESERVATION)))
 
 
 def _is_service(value: Any, name: Any, node: Atom) -> bool:

@@ -24,7 +24,7 @@ from barrel_p2p.node.node import Node
 from barrel_p2p.overlay.hyparview.links import MAX_INSISTENT
 from barrel_p2p.overlay.hyparview.passive import MAX_BURIED
 from barrel_p2p.registry import search
-from barrel_p2p.registry.service import REGISTRY
+from barrel_p2p.registry.service import REGISTRY, RegistryService
 from barrel_p2p.replication import past_exchange, send_queues, version_vector
 from barrel_p2p.replication.entry import BUCKETS
 from barrel_p2p.term.size import weigh
@@ -74,7 +74,7 @@ def tighten(state: Callable[[Atom], Any], scenario: Scenario) -> None:
 def heaviest(node: Node) -> int:
     """The bytes of metadata of the node that has most, in the registry of ``node``."""
     bytes_of: Counter[str] = Counter({"": 0})
-    for name in node.registry.list():
+    for name in node._service(RegistryService).names():
         for service in node.registry.lookup(name):
             bytes_of[service.node] += weigh(service.meta)
     return max(bytes_of.values())

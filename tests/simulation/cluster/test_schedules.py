@@ -16,8 +16,9 @@ from barrel_p2p import Atom, ConfigError, Entity, NotConnected, exit, method, re
 from barrel_p2p.cluster.reminders.kinds import SCHEDULE, parked
 from barrel_p2p.cluster.reminders.runner import FINISH_S, Runner
 from barrel_p2p.cluster.reminders.runs import MAX_RUNNING
+from barrel_p2p.registry.service import RegistryService
 from barrel_p2p.testing.world import World
-from harness.internals import service_behind
+from harness.internals import service_behind, service_of
 from harness.logs import logged
 from harness.replication.contents import keys_of
 from harness.stories import story
@@ -203,9 +204,13 @@ async def test_a_long_run_is_not_repeated_by_nodes_that_join(world):
         if service_behind(first.node.reminders).runner.schedules()[0].node != first.name:
             break
     assert not ticks and number < 19
+    await asyncio.sleep(2)
+    services = service_of(first.node, RegistryService)
+    assert [name for name in services.names() if "claim" in name]
+    assert first.node.registry.list() == host.node.registry.list() == []
     await asyncio.sleep(90)
     assert len(ticks) == 1 and ticks.node == first.name
-    assert not [name for name in first.node.registry.list() if "claim" in name]
+    assert not [name for name in services.names() if "claim" in name]
 
 
 @story

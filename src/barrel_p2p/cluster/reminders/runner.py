@@ -36,7 +36,7 @@ from barrel_p2p.process.installers import Installers
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import KILL, user_traceback
 from barrel_p2p.registry.service import RegistryService
-from barrel_p2p.registry.state import ServiceChange
+from barrel_p2p.registry.state import RESERVATION, ServiceChange
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.support.machine import Driver
@@ -49,7 +49,6 @@ from barrel_p2p.term.types import Atom
 log = logging.getLogger("barrel_p2p.reminders")
 
 OFFER: Final = "barrel_p2p_reminders:"  # the prefix of the service of the nodes that have a function for a kind
-RESERVATION: Final = "barrel_p2p_reminder_claim:"  # and of the service of a node that works on a key
 DAY_MS: Final = 86_400_000
 MARK_MS: Final = 7 * DAY_MS  # for which a kind belongs to functions after the last one has gone; longer than an outage
 REVIEW_S: Final = 3600.0
