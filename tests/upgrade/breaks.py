@@ -35,6 +35,7 @@ BREAKS = (
     Break("a pydantic model whose inner model"),
     Break("an idempotent method of a pool"),
     Break("`node.registry.register` for a pool's server"),
+    Break("`node.registry.list()`"),
     Break("`heapq` on a list in a frozen object"),
     Break("a watch of a map that closes"),
     Break(
