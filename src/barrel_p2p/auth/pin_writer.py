@@ -9,7 +9,7 @@ from typing import Any
 from barrel_p2p.auth.endorsement import Chain
 from barrel_p2p.auth.fingerprint import PinVerdict
 from barrel_p2p.auth.keys import MAX_PINS, TrustStore
-from barrel_p2p.disk.errands import Errands
+from barrel_p2p.disk.best_effort import BestEffortIo
 from barrel_p2p.errors import AuthError, ConfigError
 from barrel_p2p.support.executors import in_thread
 from barrel_p2p.term.types import Atom
@@ -22,8 +22,8 @@ class PinWriter:
 
     def __init__(self, trust: TrustStore) -> None:
         self._trust = trust
-        self.errands = Errands()
-        # An entry of these two ends with its errand.
+        self.io = BestEffortIo()
+        # An entry of these two ends with its operation.
         self._met: dict[Atom, tuple[bytes, asyncio.Future[None]]] = {}
         self._marking: set[Atom] = set()
 
@@ -46,7 +46,7 @@ class PinWriter:
         if self.verdict(name, key).word == "mismatch":
             raise AuthError("key_mismatch", f"another key was pinned for {name} during its handshake", name)
         if name not in self._met:
-            writing = self.errands.start(self._trust.meet, name, key)
+            writing = self.io.start(self._trust.meet, name, key)
             self._met[name] = key, writing
             writing.add_done_callback(lambda _: self._written(name, writing))
         return self._met[name][1]
@@ -59,13 +59,13 @@ class PinWriter:
     def move(self, name: Atom, chain: Chain) -> asyncio.Future[None]:
         """Do ``TrustStore.move``, so that the old key is refused at once. The future has the errors of ``save``."""
         self._trust.move(name, chain)
-        return self.errands.start(self._trust.save, name)
+        return self.io.start(self._trust.save, name)
 
     def used(self, name: Atom) -> None:
         """Begin ``TrustStore.used``."""
         if self._trust.pinned(name) is not None and name not in self._marking:
             self._marking.add(name)
-            self.errands.start(self._mark, name).add_done_callback(lambda _: self._marking.discard(name))
+            self.io.start(self._mark, name).add_done_callback(lambda _: self._marking.discard(name))
 
     def _mark(self, name: Atom) -> None:
         try:
@@ -75,4 +75,4 @@ class PinWriter:
 
     def unpin(self, name: Atom) -> asyncio.Future[bool]:
         """Begin ``TrustStore.unpin``."""
-        return self.errands.start(self._trust.unpin, name)
+        return self.io.start(self._trust.unpin, name)

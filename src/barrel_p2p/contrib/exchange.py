@@ -144,17 +144,17 @@ class Exchange:
         """Return the node of an exchange that confirms that it is in a process group."""
         members = list(set(self.node.groups.members(process_group, scope=SCOPE)) - self._silent)
         for pid in random.sample(members, len(members)):
-            async with self.node.process() as asker:
-                send(pid, (asker, "is_in", process_group))
+            async with self.node.process() as requester:
+                send(pid, (requester, "is_in", process_group))
                 if any(await self._answers({pid})):
                     return pid.node
         return None
 
     async def _ask(self, whom: str, *request: Any) -> bool:
         """Wait for the answers of the exchanges that are known to live. Return False if one has refused."""
-        async with self.node.process() as asker:
+        async with self.node.process() as requester:
             awaited = set(self.node.groups.members(self._address(whom), scope=SCOPE)) - self._silent
-            self.node.pubsub.broadcast(self._address(whom), (asker, *request))
+            self.node.pubsub.broadcast(self._address(whom), (requester, *request))
             return all(await self._answers(awaited))
 
     async def _answers(self, awaited: set[Pid]) -> list[bool]:
@@ -193,8 +193,8 @@ class Exchange:
                     self._dropped += self.inboxes.put(members, message)
                 case (Pid() as pid, True):  # the answer to a ping
                     self._trust({pid})
-                case (Pid() as asker, *request):
-                    send(asker, (self._pid, self._serve(request, asker)))
+                case (Pid() as requester, *request):
+                    send(requester, (self._pid, self._serve(request, requester)))
                 case (None, *request):
                     self._dropped += not self._serve(request, None)
                 case (reference, _, group, _) if reference == changes:
@@ -212,10 +212,10 @@ class Exchange:
         for channel in self._unclaimed():
             spawn(self._route, channel)
 
-    def _serve(self, request: list[Any], asker: Pid | None) -> bool:
+    def _serve(self, request: list[Any], requester: Pid | None) -> bool:
         match request:
             case ["put", str(channel), bytes(message)]:
-                is_full = self.inboxes.put([channel], message, can_retry=asker is not None)
+                is_full = self.inboxes.put([channel], message, can_retry=requester is not None)
                 self._changed((self._prefix, "reads", channel))  # since the sender has asked, perhaps
                 return not is_full
             case ["is_stuck", str(channel)]:
@@ -230,7 +230,7 @@ class Exchange:
             case ["add", str(group), str(channel)]:
                 self._discarded.pop((group, channel), None)
                 self.normal_members.setdefault(group, set()).add(channel)
-                if asker is not None and asker.node == self.node.name:
+                if requester is not None and requester.node == self.node.name:
                     if (group, channel) not in self._added:
                         self.node.groups.join((self._prefix, "added", group, channel), scope=SCOPE)
                     self._added[group, channel] = time.monotonic() + self._group_expiry

@@ -130,7 +130,7 @@ class Syncing:
                     self._finish(progress)
                     return
 
-    async def insist(self, name: Atom, replica: ReplicaDriver) -> None:
+    async def catch_up_with_retries(self, name: Atom, replica: ReplicaDriver) -> None:
         """Catch up, and outlast a refusal of this node, which the log reports."""
         while True:
             with suppress(NotConnected):

@@ -2,7 +2,7 @@
 
 A node is ready once its contacts are members. If they are still joining, they are a small cluster of their own, which
 knows none of the locks that are held. So before its first lock, a node asks its contacts, then their contacts, and so
-on. Each answers when it could take a lock itself. The asker follows the chain, so contacts may name each other::
+on. Each answers when it could take a lock itself. The first node follows the chain, so contacts may name each other::
 
     joined  ->  {Contacts, Members} | false
 

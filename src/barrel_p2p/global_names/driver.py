@@ -226,13 +226,13 @@ class GlobalDriver(Driver, PeerListener):
         elif takes_part:
             self._asleep[channel.name] = None
         elif not self._tcp and visible and self._published:
-            self._excuse_from_sync(channel.name)
+            self._answer_sync(channel.name)
             self.erlang_peers[channel.name] = None
             if self.joins_erlang:
                 self._taking_part[channel.name] = None
                 self._process.put(events.ErlangUp(channel.name))
 
-    def _excuse_from_sync(self, peer: Atom) -> None:
+    def _answer_sync(self, peer: Atom) -> None:
         """Erlang's ``global:sync()`` waits for each visible node, until that node says ``in_sync``.
 
         That cast doesn't make this node *known* there, so it gets no locks, no names and no orders to disconnect.

@@ -33,7 +33,7 @@ from barrel_p2p.term.types import Atom
 
 REMEMBER_SECONDS: Final = 3600.0
 """How long a report is remembered, to detect duplicates (OTP's value)."""
-INSIST_SECONDS: Final = 5.0
+DISCONNECT_SECONDS: Final = 5.0
 """Then this node closes a connection that the peer was asked to close."""
 MAX_REPORTS: Final = 4096
 """Reports remembered. The oldest goes first. It is the number of pairs that lose each other in an
@@ -92,7 +92,7 @@ class Partitions:
         core.send(other, (Atom("remove_connection"), core.me))
         core.removing[other] = None
         self._leave(other)
-        core.start(self._insist(other))
+        core.start(self._enforce_disconnect(other))
 
     def _may_part(self, source: Atom) -> bool:
         """Whether to leave one more node on the word of ``source``."""
@@ -103,13 +103,13 @@ class Partitions:
         put_newest(self._partings, source, (min(count + 1, MAX_PARTINGS), since), MAX_REPORTS)
         return count < MAX_PARTINGS
 
-    async def _insist(self, node: Atom) -> None:
+    async def _enforce_disconnect(self, node: Atom) -> None:
         """Disconnect from a node that was asked to disconnect.
 
         The node itself should do that, else it might report the loss of this node. OTP's node doesn't if it thinks that
         the two aren't connected any more, or not yet.
         """
-        await sleep(INSIST_SECONDS)
+        await sleep(DISCONNECT_SECONDS)
         if node in self._core.removing and node in self._core.connected:
             self._core.emit(Disconnect(node))
 

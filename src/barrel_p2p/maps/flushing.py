@@ -197,7 +197,7 @@ class Flushing:
                     text = f"no member has confirmed the writes to the map {self._name}: {disk_failure}"
                     raise FlushError(text, "refused")
             if not (silent or self._replica.is_closed):
-                if self._syncing.status.is_adrift:
+                if self._syncing.status.is_standalone_client:
                     raise FlushError(str(self._syncing.status.no_cluster("no member has its writes")), "no_holder")
                 raise FlushError(f"no other living member has the map {self._name} open", "no_holder")
             delay = RETRY.after(delay)

@@ -73,7 +73,7 @@ _FIXED: Final = frozenset({int, str, bytes, Atom, float, bool, type(None), Pid, 
 
 _AS_HELD: Final = SHARED - {ReadOnlyList}
 _MISSING: Final = object()
-MAX_MISSED: Final = 1000  # Beyond so many, each missing key counts as missed.
+MAX_MISSED: Final = 1000  # Beyond this many, each missing key counts as missed.
 
 Default = TypeVar("Default")
 

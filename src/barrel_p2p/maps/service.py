@@ -121,7 +121,7 @@ class MapsService(NodeService):
         self.opened: dict[Atom, tuple[ReplicatedMap, MapOptions]] = {}
         self._opening: dict[Atom, tuple[Steps[None], MapOptions]] = {}  # with their remaining steps
         self._catching_up: dict[Atom, asyncio.Task[None]] = {}
-        self._insisting: dict[Atom, asyncio.Task[None]] = {}  # after those have given up, until the map is closed
+        self._retrying: dict[Atom, asyncio.Task[None]] = {}  # after those have given up, until the map is closed
         self._awaited_until: dict[Atom, float] = {}  # by ``aopen``
         self._awaited: dict[Atom, None] = {}  # the maps that keep the node from being ready
         self._prunings: dict[Atom, Pruning] = {}
@@ -278,7 +278,7 @@ class MapsService(NodeService):
         closed, _ = self.opened.pop(name)
         self._has_closed_a_map = True
         self._catching_up.pop(name).cancel()
-        self._stop_insisting(name)
+        self._stop_retrying(name)
         del self._awaited_until[name]
         self._stop_awaiting(name)
         self._overflowed.discard(name)
@@ -329,7 +329,7 @@ class MapsService(NodeService):
     # --- readiness ----------------------------------------------------------------------------------------------------
 
     def _start_catch_up(self, opened: ReplicatedMap) -> None:
-        self._stop_insisting(opened.name)
+        self._stop_retrying(opened.name)
         task = start_task(self._catch_up(opened), self._context.runtime.loop, context=Context())
         self._catching_up[opened.name] = task
         self._awaited_until[opened.name] = self._context.now() + AOPEN_S
@@ -366,12 +366,12 @@ class MapsService(NodeService):
         except (TimeoutError, NotConnected) as error:
             why = str(error) or f"it has not caught up within {CATCH_UP_S:g} s"
             log.warning("%s goes on although the map %s may still lack entries: %s", self._context.name, name, why)
-            self._insisting[name] = start_task(opened._catch_up(self.syncing.insist))
+            self._retrying[name] = start_task(opened._catch_up(self.syncing.catch_up_with_retries))
         self._stop_awaiting(name)
 
-    def _stop_insisting(self, name: Atom) -> None:
-        if name in self._insisting:
-            self._insisting.pop(name).cancel()
+    def _stop_retrying(self, name: Atom) -> None:
+        if name in self._retrying:
+            self._retrying.pop(name).cancel()
 
     def _stop_awaiting(self, name: Atom) -> None:
         self._awaited.pop(name, None)
@@ -417,14 +417,14 @@ class MapsService(NodeService):
         if isinstance(what, Left):
             self._awaited.clear()
             self._context.runtime.may_be_ready.set()
-            for task in (*self._catching_up.values(), *self._insisting.values()):
+            for task in (*self._catching_up.values(), *self._retrying.values()):
                 task.cancel()
 
     # --- stopping -----------------------------------------------------------------------------------------------------
 
     async def stop(self) -> None:
         try:
-            await cancel_and_wait(self._listing, *self._catching_up.values(), *self._insisting.values())
+            await cancel_and_wait(self._listing, *self._catching_up.values(), *self._retrying.values())
             await self._erlang_copies.stop()
             await self._copies.drain(LAST_WRITES_S)
         finally:

@@ -102,7 +102,9 @@ class MapWatches:
             return None
         if self._catching_up is None or self._catching_up.done():
             self._catching_up = start_task(
-                self._syncing.insist(self._name, self._replica), self._context.runtime.loop, context=Context()
+                self._syncing.catch_up_with_retries(self._name, self._replica),
+                self._context.runtime.loop,
+                context=Context(),
             )
             self._catching_up.add_done_callback(self._of_keys.wake)
         return self._catching_up

@@ -31,9 +31,8 @@ from barrel_p2p.term.node_name import has_ephemeral_name, host_of, is_node_name
 from barrel_p2p.term.types import Atom
 
 NAME: Final = Atom(Feature.ADDRESS_HINTS.value)
-LIFE_S: Final = (
-    120  # from the start of an incarnation. Kubernetes' name servers cache for 30 s, and caches may be chained.
-)
+#: A hint's life, from the start of its node. Kubernetes' name servers cache for 30 s, and caches may be chained.
+LIFE_S: Final = 120
 MAX_HINTS: Final = 256  # Further nodes that start within that time are found by DNS alone.
 MAX_IP_LENGTH: Final = 64  # characters. The zone of an IPv6 address may be any text.
 MAX_CREATION: Final = 0xFFFF_FFFF

@@ -31,9 +31,8 @@ log = logging.getLogger("barrel_p2p.metrics")
 
 Provider = Callable[[], object]  # returns the meter provider; the program may set the global one later
 
-LOOP_TIMEOUT_S: Final = (
-    1.0  # seconds that a reader's thread waits for the event loop: far below a reader's usual timeout
-)
+#: How long a reader's thread waits for the event loop. That is far below a reader's usual timeout.
+LOOP_TIMEOUT_S: Final = 1.0
 FRESH: Final = 0.2  # seconds in which requests belong to one collection: it asks for all instruments in a row
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from barrel_p2p._native import TlsConfig
-from barrel_p2p.disk.errands import Errands
+from barrel_p2p.disk.best_effort import BestEffortIo
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.net import tls_files
 
@@ -35,7 +35,7 @@ class TlsFiles:
         self._tried = self._versions()
         self._loaded = tls_files.load(cert_file, key_file, ca_file)
         self._retry_at = inf  # finite while the files don't load
-        self._errands = Errands()
+        self._io = BestEffortIo()
 
     def latest(self) -> TlsConfig:
         """Return the settings that have loaded last."""
@@ -43,8 +43,8 @@ class TlsFiles:
 
     async def renew(self) -> None:
         """Bring ``latest`` up to date, unless the disk hangs."""
-        if not self._errands.hangs:
-            await self._errands.in_time(self._errands.start(self.current))
+        if not self._io.hangs:
+            await self._io.in_time(self._io.start(self.current))
 
     def current(self) -> TlsConfig:
         """Return the settings for a new connection: those of the files now, or the last ones that have loaded."""

@@ -41,11 +41,11 @@ class KeyAdmin(NodeService):
 
     def _received(self, channel: Channel, request: Any) -> None:
         match request:
-            case (Pid() as asker, Atom() as name) if asker.node == channel.name:
+            case (Pid() as requester, Atom() as name) if requester.node == channel.name:
                 if (refusal := self._refusal(channel)) is not None:
-                    self._kernel.runtime.send(None, asker, (SERVICE, refusal))
+                    self._kernel.runtime.send(None, requester, (SERVICE, refusal))
                 else:
-                    self._tasks.start(self._answer(asker, name))
+                    self._tasks.start(self._answer(requester, name))
 
     def _refusal(self, channel: Channel) -> str | None:
         node = self._kernel.name
@@ -60,26 +60,26 @@ class KeyAdmin(NodeService):
             return f"{node} has kept the pin, because its disk hangs"
         return None
 
-    async def _answer(self, asker: Pid, name: Atom) -> None:
+    async def _answer(self, requester: Pid, name: Atom) -> None:
         pins = cast("QuicCarrier", self._kernel.carrier).pin_writer  # no other carrier has keys
         removing = pins.unpin(name)
         await asyncio.wait([removing], timeout=ANSWER_S)
         if not removing.done():
             text = f"{self._kernel.name} still has the pin, because its disk hangs. It removes the pin afterwards"
-            self._kernel.runtime.send(None, asker, (SERVICE, text))
+            self._kernel.runtime.send(None, requester, (SERVICE, text))
         is_awaited = removing.done()
         try:
             result: bool | str = await asyncio.shield(removing)
         except ConfigError as error:
             result = f"{self._kernel.name} has kept the pin: {error}"
         else:
-            self._removed(asker.node, name, was_pinned=bool(result))
+            self._removed(requester.node, name, was_pinned=bool(result))
         if is_awaited:
-            self._kernel.runtime.send(None, asker, (SERVICE, result))
+            self._kernel.runtime.send(None, requester, (SERVICE, result))
 
     def _removed(self, admin: Atom, name: Atom, *, was_pinned: bool) -> None:
         is_revoked = self._kernel.options.trust_mode == "strict"
-        if is_revoked and name != admin:  # The asker needs its answer.
+        if is_revoked and name != admin:  # The requester needs its answer.
             self._kernel.connections.disconnect(name)
         if was_pinned:
             log.warning("%s has removed the pin of %s", admin, name, extra={"peer": admin})

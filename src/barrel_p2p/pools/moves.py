@@ -27,21 +27,21 @@ from barrel_p2p.term.types import Reference
 WANTS_PER_CALL: Final = 8  # At 80 % load, one of eight instances is free five times out of six.
 
 
-class Wish(Struct, frozen=True):
-    """The items that the instance of a call must have, and those that it should have. The latter include the former."""
+class Criteria(Struct, frozen=True):
+    """The metadata that a call's instance must have, and that it should have. ``prefer`` includes ``where``."""
 
     where: Items = NO_ITEMS
     prefer: Items = NO_ITEMS
 
 
-ANY_INSTANCE: Final = Wish()
+ANY_INSTANCE: Final = Criteria()
 
 _Queue = tuple[Instance, Items]  # The calls that wait at one instance, and have the same ``where``.
 
 
 class _Waiting(Struct, frozen=True):
     since: float
-    wish: Wish
+    criteria: Criteria
 
 
 class Move(Struct):
@@ -50,7 +50,7 @@ class Move(Struct):
     ref: Reference
     source: Instance
     target: Instance
-    wish: Wish
+    criteria: Criteria
 
 
 class Moves:
@@ -73,35 +73,35 @@ class Moves:
     def is_empty(self) -> bool:
         return not (self._waiting or self._moving or self.wanted)
 
-    def add(self, ref: Reference, source: Instance, since: float, wish: Wish = ANY_INSTANCE) -> None:
-        queue = self._waiting.setdefault((source, wish.where), OrderedDict())
+    def add(self, ref: Reference, source: Instance, since: float, criteria: Criteria = ANY_INSTANCE) -> None:
+        queue = self._waiting.setdefault((source, criteria.where), OrderedDict())
         if ref not in queue:
-            queue[ref] = _Waiting(since, wish)
-            self._count(source, wish, 1)
+            queue[ref] = _Waiting(since, criteria)
+            self._count(source, criteria, 1)
 
-    def remove(self, ref: Reference, source: Instance, wish: Wish = ANY_INSTANCE) -> Instance | None:
+    def remove(self, ref: Reference, source: Instance, criteria: Criteria = ANY_INSTANCE) -> Instance | None:
         """A call waits no longer. Return the instance that it was to move to."""
-        if ref in self._waiting.get((source, wish.where), ()):
-            remove_inner(self._waiting, (source, wish.where), ref)  # type: ignore[arg-type]
-            self._count(source, wish, -1)
+        if ref in self._waiting.get((source, criteria.where), ()):
+            remove_inner(self._waiting, (source, criteria.where), ref)  # type: ignore[arg-type]
+            self._count(source, criteria, -1)
         move = self._moving.pop(ref, None)
         if move is None:
             return None
         self._picker.shift(move.target, -1)
         return move.target
 
-    def _count(self, source: Instance, wish: Wish, by: int) -> None:
+    def _count(self, source: Instance, criteria: Criteria, by: int) -> None:
         add_count(self._sources, source, by)
-        add_count(self._demand, wish.where, by)
-        if wish.prefer:
-            add_count(self._demand, wish.prefer, by)
+        add_count(self._demand, criteria.where, by)
+        if criteria.prefer:
+            add_count(self._demand, criteria.prefer, by)
 
     def redirect_to(self, target: Instance) -> bool:
         """An instance is free. Return whether a moving call prefers it to its present target, and now goes there."""
         if not target.is_healthy or target in self._sources:
             return False
         for move in self._moving.values():
-            prefer = move.wish.prefer
+            prefer = move.criteria.prefer
             if prefer and target is not move.source and target.may_take(prefer) and not move.target.may_take(prefer):
                 self._picker.shift(move.target, -1)
                 self._picker.shift(target, 1)
@@ -122,10 +122,10 @@ class Moves:
         queue = min(queues, key=lambda each: self._waiting[each][oldest[each]].since)
         source, _ = queue
         ref = oldest[queue]
-        wish = self._waiting[queue][ref].wish
-        self.remove(ref, source, wish)
+        criteria = self._waiting[queue][ref].criteria
+        self.remove(ref, source, criteria)
         self._picker.shift(target, 1)  # New calls must not take the target while the source gives the call up.
-        move = self._moving[ref] = Move(ref, source, target, wish)
+        move = self._moving[ref] = Move(ref, source, target, criteria)
         return move
 
     def update_wants(self, can_tell: Callable[[Instance], bool]) -> tuple[list[Instance], list[Instance]]:

@@ -19,7 +19,7 @@ from barrel_p2p._native import Waiter
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.pools.instance import Instance
-from barrel_p2p.pools.moves import ANY_INSTANCE, Moves, Wish
+from barrel_p2p.pools.moves import ANY_INSTANCE, Criteria, Moves
 from barrel_p2p.pools.occupancy import Occupancy
 from barrel_p2p.pools.picker import Picker
 from barrel_p2p.pools.silence import Silence
@@ -48,7 +48,7 @@ class _Slow(Struct):
     instance: Instance
     since: float
     is_retry: bool
-    wish: Wish
+    criteria: Criteria
 
 
 class OpenCalls:
@@ -132,7 +132,7 @@ class OpenCalls:
             picker, instance, is_retry = self._young.pop(call)
             name = name_in(call.request)
             method = name if type(name) is Atom else NO_METHOD  # A plain text may be data.
-            self._slow[ref] = _Slow(call, (picker, method), instance, now, is_retry, _wish_of(call))
+            self._slow[ref] = _Slow(call, (picker, method), instance, now, is_retry, _criteria_of(call))
             self.silence.begin(instance.node)
             questions[instance.pid].append((ref, min(NO_TIMEOUT_S, call.deadline - now)))
         self._oldest = {call.monitor for call in islice(self._young, ASKS_PER_TICK)}
@@ -176,7 +176,7 @@ class OpenCalls:
         if slow.key not in self._moves:
             picker, _ = slow.key
             self._moves[slow.key] = Moves(picker, self._context.rng)
-        self._moves[slow.key].add(ref, slow.instance, slow.since, slow.wish)
+        self._moves[slow.key].add(ref, slow.instance, slow.since, slow.criteria)
         self.update_wants()
 
     def _waits_no_longer(self, ref: Reference, slow: _Slow) -> Instance | None:
@@ -184,7 +184,7 @@ class OpenCalls:
         if moves is None:
             return None
         self.update_wants()
-        return moves.remove(ref, slow.instance, slow.wish)
+        return moves.remove(ref, slow.instance, slow.criteria)
 
     def _move_to(self, pid: Pid, free_method: Atom) -> None:
         for (picker, method), moves in self._moves.items():
@@ -237,8 +237,8 @@ def fail_attempt(call: NamedCall) -> None:
         call.monitor.sink.set_result(Down(NOCONNECTION))
 
 
-def _wish_of(call: NamedCall) -> Wish:
+def _criteria_of(call: NamedCall) -> Criteria:
     labels = call.to._labels
     if labels is None:
         return ANY_INSTANCE
-    return Wish(labels.where, labels.where | labels.prefer) if labels.prefer else Wish(labels.where)
+    return Criteria(labels.where, labels.where | labels.prefer) if labels.prefer else Criteria(labels.where)

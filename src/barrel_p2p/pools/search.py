@@ -60,7 +60,7 @@ class InstanceSearch:
         raise no_match(call.to, pool.picker.instances.values(), call.location())
 
     async def _ask_others(self, call: NamedCall) -> Service | None:
-        """The search is frugal, because all callers of a service that is down would flood the cluster."""
+        """The search is rate-limited. Otherwise the callers of a service that is down would flood the cluster."""
         found = self._known(call)
         if found is None:
             with suppress(TimeoutError):
@@ -72,7 +72,7 @@ class InstanceSearch:
         name, labels = call.to.name, call.to._labels
         if labels is not None and labels.where:
             return await self._registry.ask_others_for(name, labels)
-        match await self._registry.ask_others(name, is_frugal=True):
+        match await self._registry.ask_others(name, is_rate_limited=True):
             case (node, pid):
                 return Service(name, pid, node, {})
         return None

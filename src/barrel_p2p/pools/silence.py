@@ -37,7 +37,7 @@ PING_S: Final = 0.05
 #: The missed pings that make a node silent. At 5 % loss in each direction, one check in a million loses them all. They
 #: also outlast 200 ms of sudden delay, plus the 50 ms that the peer's thread may need to take over from a blocked loop.
 PINGS: Final = 6
-ROUND_TRIPS: Final = 3  # The pings go on for so many round trips more, as in QUIC's persistent congestion.
+ROUND_TRIPS: Final = 3  # The pings go on for this many round trips more, as in QUIC's persistent congestion.
 WITNESSES: Final = 5
 WITNESS_PINGS: Final = 3
 RECOVERY_S: Final = 1.5  # After an outage of this node, a stalled connection takes up to a second to resume.
@@ -121,7 +121,7 @@ class Silence:
             del self._checks[node]
 
     async def _is_silent(self, connection: Connection, pings: int) -> bool:
-        """Whether so many pings in a row are missed. The end of a connection has its own consequences."""
+        """Whether this many pings in a row are missed. The end of a connection has its own consequences."""
         for _ in range(pings):
             if await connection.probe(PING_S):
                 self._answers += 1

@@ -97,8 +97,8 @@ async def request(request: Any, device: Any = None) -> Any:
         to = holder.pid
     answer: asyncio.Future[Any] = runtime.loop.create_future()
     # in a process of its own, so that a late reply can't reach the caller's mailbox
-    asker = runtime.spawn(_ask, (to, request, answer))
-    runtime.watch(asker.pid, lambda _: set_exception(answer, _gone(to, NOPROC)))  # The node may stop first.
+    requester = runtime.spawn(_ask, (to, request, answer))
+    runtime.watch(requester.pid, lambda _: set_exception(answer, _gone(to, NOPROC)))  # The node may stop first.
     reply = await answer
     if isinstance(reply, tuple) and len(reply) == 2 and is_word(reply[0], "error"):
         raise CallError(reply[1], f"the I/O server {to} refused: {shown(reply[1])}")

@@ -51,7 +51,7 @@ MAX_YIELDS: Final = 100
 HARD_GRACE: Final = 1.0
 
 
-def excuse_collections() -> None:
+def discount_gc_time() -> None:
     """From now on, no process is blamed for the time of a garbage collection."""
     if time_collection not in gc.callbacks:
         gc.callbacks.append(time_collection)

@@ -117,7 +117,7 @@ class PubSubService(PeerDriver, NodeService):
         """Send a message as soon as no subscriber's node is congested."""
         while gates := self.gates(topic):
             await gates[0].future()
-        if self._stopped or self._status.is_adrift:
+        if self._stopped or self._status.is_standalone_client:
             await asyncio.sleep(0)  # A loop that retries must not hold the event loop.
         if self.send(topic, message) or self._time_slice.must_give_way():
             await self._time_slice.next_turn()
@@ -152,7 +152,7 @@ class PubSubService(PeerDriver, NodeService):
 
     def check_cluster_from_thread(self, topic: bytes) -> None:
         """The event loop would only log this error. A client with a connection joins there."""
-        if self._status.is_adrift and not self._kernel.channels and topic not in self.subscribers.topics:
+        if self._status.is_standalone_client and not self._kernel.channels and topic not in self.subscribers.topics:
             self._early.require_cluster()
 
     def check_running(self) -> None:

@@ -64,13 +64,13 @@ class Request(Struct, frozen=True):
 class SearchStarted(Struct, frozen=True):
     """A user looks for a service. ``Found`` will carry ``token``.
 
-    Of the frugal searches for a name, only one in ``WAIT_S`` goes beyond the neighbours.
+    Of the rate-limited searches for a name, only one in ``WAIT_S`` goes beyond the neighbours.
     """
 
     token: Hashable
     name: Any
     neighbours: Sequence[Atom]
-    is_frugal: bool = False
+    is_rate_limited: bool = False
 
 
 class Abandoned(Struct, frozen=True):
@@ -165,14 +165,14 @@ class Search(TableMachine[Event, Action]):
         self._searches: dict[Hashable, _Search] = {}  # by the key of the name, and the origin
         self.asks: dict[Hashable, _Search] = {}
         self.serving = 0
-        self._went_far_at: dict[Hashable, float] = {}  # of frugal searches, by the key of the name
+        self._went_far_at: dict[Hashable, float] = {}  # of rate-limited searches, by the key of the name
         self._narrowed_at = deque([-inf] * MAX_NARROWED, MAX_NARROWED)  # of the latest that went far
 
     def _on_search_started(self, event: SearchStarted) -> None:
         name_key = term_key(event.name)
         key: Hashable = (name_key, self._name)
         ttl = TTL - 1
-        if event.is_frugal and key not in self._searches:
+        if event.is_rate_limited and key not in self._searches:
             _, where = read_narrowed(event.name)
             last = max(self._went_far_at.get(name_key, -inf), self._narrowed_at[0] if where else -inf)
             if self._now < last + WAIT_S:

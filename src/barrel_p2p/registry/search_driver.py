@@ -42,13 +42,13 @@ class SearchDriver(PeerDriver):
         self._pid = runtime.spawn(self._take_answers, name=PROCESS, max_mailbox=MAX_ANSWERS, when_full="drop").pid
         runtime.protected[self._pid] = None
 
-    async def find(self, name: Any, *, is_frugal: bool = False) -> search.Where | None:
+    async def find(self, name: Any, *, is_rate_limited: bool = False) -> search.Where | None:
         """Ask the overlay. None if nobody knows the name; that takes ``search.WAIT_S`` at most."""
         if self._stopped:
             return None
         with waiting_in(self._waiting) as future:
             try:
-                self.tell(search.SearchStarted(future, name, self._neighbours(), is_frugal))
+                self.tell(search.SearchStarted(future, name, self._neighbours(), is_rate_limited))
                 return await future
             finally:
                 self.tell(search.Abandoned(future))

@@ -331,9 +331,9 @@ class RegistryService(PeerListener, NodeService):
         if changes:
             self._changed(changes)
 
-    async def ask_others(self, name: Any, *, is_frugal: bool = False) -> Where | None:
+    async def ask_others(self, name: Any, *, is_rate_limited: bool = False) -> Where | None:
         """Search the overlay for a service. This node knows best what it offers itself."""
-        found = await self.search.find(name, is_frugal=is_frugal)
+        found = await self.search.find(name, is_rate_limited=is_rate_limited)
         if found is None:
             return None
         node, pid = found
@@ -343,12 +343,12 @@ class RegistryService(PeerListener, NodeService):
         return found
 
     async def ask_others_for(self, name: Any, labels: Labels) -> Service | None:
-        """Search frugally for a service whose metadata has the items of ``where``.
+        """Make a rate-limited search for a service whose metadata has the items of ``where``.
 
         The node of the service has the last word, because the copy of the node that has answered may be outdated.
         """
         query = narrowed(name, labels.given["where"])
-        found = await self.ask_others(query, is_frugal=True) if fits(query, MAX_NAME) else None
+        found = await self.ask_others(query, is_rate_limited=True) if fits(query, MAX_NAME) else None
         if found is None:
             return None
         node, pid = found

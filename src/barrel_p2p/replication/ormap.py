@@ -174,7 +174,7 @@ class ORMap:
         return None
 
     def has_room_for(self, count: int, size: int) -> bool:
-        """Whether so many new entries fit, with so many bytes in all."""
+        """Whether this many new entries fit, with this many bytes in all."""
         return len(self._live) + len(self._dead) + count <= self._max and self._bytes + size <= self._max_bytes
 
     @property

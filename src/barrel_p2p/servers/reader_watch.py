@@ -33,13 +33,13 @@ class ReaderWatch:
         self._reading: asyncio.Task[Any] | None = None  # the task that is within a read
         self._timer: asyncio.TimerHandle | None = None
 
-    def begin_read(self, asker: asyncio.Task[Any] | None) -> None:
-        """The current task begins a read that ``asker`` has ordered."""
+    def begin_read(self, requester: asyncio.Task[Any] | None) -> None:
+        """The current task begins a read that ``requester`` has ordered."""
         if self._reading is not None:
             raise RuntimeError("another task is already waiting for the next item of this stream")
         self._reading = asyncio.current_task()
         if self._on_left is not None:
-            self._follow(asker if _lives(asker) else self._reading)
+            self._follow(requester if _lives(requester) else self._reading)
 
     def end_read(self, is_cancelled: bool) -> None:
         self._reading = None

@@ -93,11 +93,11 @@ class StreamedReply(AsyncGenerator[Any, None]):
     def asend(self, value: None) -> Coroutine[Any, Any, Any]:
         return self.__anext__()
 
-    async def _read(self, asker: asyncio.Task[Any] | None) -> Any:
+    async def _read(self, requester: asyncio.Task[Any] | None) -> Any:
         try:
-            return await self._reader.read(asker)
+            return await self._reader.read(requester)
         finally:
-            del self, asker  # a traceback must not keep the stream open
+            del self, requester  # a traceback must not keep the stream open
 
     async def athrow(self, kind: Any, error: Any = None, traceback: Any = None) -> Any:
         self._reader.close()
@@ -127,11 +127,11 @@ class _Reader:
         self._lacks_item = False  # a read waits, or was cancelled
         self._is_over = False  # the program has got the end, or has closed the stream
 
-    async def read(self, asker: asyncio.Task[Any] | None) -> Any:
+    async def read(self, requester: asyncio.Task[Any] | None) -> Any:
         if self._is_over:
             raise StopAsyncIteration
-        self._presence.begin_read(asker)
-        del asker
+        self._presence.begin_read(requester)
+        del requester
         is_cancelled = False
         try:
             if self._watch is None:

@@ -177,11 +177,11 @@ def of_plain_data(kind: type) -> tuple[Writer, Reader]:
         ConfigError: it has to be registered, because it is more than data.
     """
     name = plain_classes.name_of(kind)
-    objection = plain_classes.objection(kind)
+    reason = plain_classes.why_not_plain(kind)
     if plain_classes.find(name) is None:
-        objection = "is not at the top level of a module, so other nodes can't find it"
-    if objection is not None:
-        raise ConfigError(f"{kind.__qualname__} {objection}")
+        reason = "is not at the top level of a module, so other nodes can't find it"
+    if reason is not None:
+        raise ConfigError(f"{kind.__qualname__} {reason}")
     return _as_struct(Atom(name), kind, *conversion(kind), factories=plain_classes.factories(kind))
 
 
@@ -205,10 +205,10 @@ def _as_struct(
         match = versions.Match(kind, struct)
         if match.may_be_renamed:
             with_renames.add(kind)
-            raise versions.Misfit(f"{match.difference()}, so a field may have been renamed")
+            raise versions.Mismatch(f"{match.difference()}, so a field may have been renamed")
         if made := match.absent & factories:
             text = f"it lacks the field {min(made)!r}, whose default_factory runs for a peer only if the class"
-            raise versions.Misfit(f"{text} is registered or annotated")
+            raise versions.Mismatch(f"{text} is registered or annotated")
         return match.build(load, is_stored=False)
 
     return writer, reader

@@ -79,7 +79,7 @@ def is_only_in_dict(kind: Any) -> bool:
 def _finder(kind: Any, is_registered: bool) -> Finder | None:
     if not is_registered and issubclass(kind, (list, dict)):
         return _finder_for_container(kind)
-    if not is_registered and (not values.travels_by_fields(kind) or plain_classes.objection(kind)):
+    if not is_registered and (not values.travels_by_fields(kind) or plain_classes.why_not_plain(kind)):
         return None  # It has a form of its own, or is refused anyway.
     if plain_classes.runs_code(kind):
         return partial(_lost_by_own_code, _others(kind))

@@ -69,7 +69,7 @@ def has_fields(kind: type) -> bool:
 
 
 @functools.lru_cache(1024)
-def objection(kind: type) -> str | None:
+def why_not_plain(kind: type) -> str | None:
     """Why a class must be registered before its values can be sent. None if it need not be."""
     if _is_of_library(kind) and name_of(kind) not in _ITEMS_OF_WATCHES:
         return "is a class of this library"
@@ -88,7 +88,9 @@ def objection(kind: type) -> str | None:
 
 def lacks_only_consent(kind: type) -> bool:
     """Whether other nodes find a class by its name, and only its code keeps them from creating its objects."""
-    return is_data(kind) and not _is_of_library(kind) and objection(kind) is not None and find(name_of(kind)) is kind
+    return (
+        is_data(kind) and not _is_of_library(kind) and why_not_plain(kind) is not None and find(name_of(kind)) is kind
+    )
 
 
 def _is_of_library(kind: type) -> bool:
@@ -101,7 +103,7 @@ def runs_code(kind: Any) -> bool:
         return False
     if not is_data(kind):
         return issubclass(kind, tuple) and "_fields" not in vars(kind)
-    return hasattr(kind, "__pydantic_fields__") or bool(objection(kind))
+    return hasattr(kind, "__pydantic_fields__") or bool(why_not_plain(kind))
 
 
 @functools.lru_cache(1024)
@@ -110,7 +112,7 @@ def is_only_validated(kind: type) -> bool:
 
     Ask only when an object is made, because the class may name one that is defined later.
     """
-    return hasattr(kind, "__pydantic_fields__") and not objection(kind)
+    return hasattr(kind, "__pydantic_fields__") and not why_not_plain(kind)
 
 
 def takes_by_position(kind: Any, fields: tuple[str, ...]) -> bool:
@@ -133,7 +135,7 @@ def factories(kind: type, within: tuple[type, ...] = ()) -> frozenset[str]:
 
 def _is_harmless(factory: Any, within: tuple[type, ...]) -> bool:
     if isinstance(factory, type) and is_data(factory):
-        return factory not in within and objection(factory) is None and not factories(factory, within)
+        return factory not in within and why_not_plain(factory) is None and not factories(factory, within)
     return factory in _HARMLESS
 
 

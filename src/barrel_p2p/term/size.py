@@ -36,7 +36,7 @@ def size_within(term: Any, around: int) -> int:
 
 @cache
 def codec_within(levels: int) -> Codec:
-    """The codec for terms that travel inside so many levels of a message."""
+    """The codec for terms that travel inside this many levels of a message."""
     return Codec(max_depth=MAX_DEPTH - levels, max_bytes=(1 << 32) - 1).without_native_records()
 
 

@@ -1,7 +1,7 @@
 """Terms that are stored, and that a later version of the program reads.
 
 A message with a struct that fits no class arrives as a dict. A stored object must come back as an object, or not at
-all. So its class may have gained or lost fields (see ``versions.py``), and any other misfit is an error.
+all. So its class may have gained or lost fields (see ``versions.py``), and any other mismatch is an error.
 
 A struct may also have been a dict when it was stored, such as one of Elixir. To tell the two apart, ``encode`` puts a
 second term after the first: the names of the classes whose objects it wrote. If there are any, a third term lists the
@@ -24,7 +24,7 @@ from barrel_p2p.term import arrays, classes, models, plain_classes, tolerance, u
 from barrel_p2p.term.hints import alternatives
 from barrel_p2p.term.maps import TermMap
 from barrel_p2p.term.types import STRUCT, Atom
-from barrel_p2p.term.versions import Match, Misfit, attributes_of, fields_of
+from barrel_p2p.term.versions import Match, Mismatch, attributes_of, fields_of
 
 if TYPE_CHECKING:
     from barrel_p2p._native import Codec
@@ -226,7 +226,7 @@ def refuse_if_unregistered(name: Atom, kind: type) -> None:
 
 
 def _why_unregistered(name: Atom, kind: type) -> str:
-    return f"the class {plain_classes.objection(kind)}. Put @barrel_p2p.sendable({str(name)!r}) before it"
+    return f"the class {plain_classes.why_not_plain(kind)}. Put @barrel_p2p.sendable({str(name)!r}) before it"
 
 
 def decode_without_objects(codec: Codec, data: Data) -> Any:
@@ -270,7 +270,7 @@ def rebuild(name: Atom, struct: dict[Any, Any], state: Reading) -> Any:
 
 def leave(name: Atom, struct: dict[Any, Any], state: Reading, error: Exception) -> None:
     """Record why a stored struct can't be rebuilt."""
-    if isinstance(error, Misfit):
+    if isinstance(error, Mismatch):
         failure = DecodeError(f"can't rebuild a stored {name}: {error}")
     else:
         text = f"can't rebuild a stored {name}: the class refuses it with {error!r}. Make the class accept old values"
@@ -280,7 +280,7 @@ def leave(name: Atom, struct: dict[Any, Any], state: Reading, error: Exception) 
 
 
 def as_annotated(kind: type, struct: dict[Any, Any], rebuilt: dict[str, Any]) -> Any:
-    """The object for a struct whose class an annotation names, by the rules for stored data. A misfit stays a dict.
+    """The object for a struct whose class an annotation names, by the rules for stored data. A mismatch stays a dict.
 
     ``rebuilt`` has the fields whose values change with their annotations.
     """
@@ -298,7 +298,7 @@ def as_annotated(kind: type, struct: dict[Any, Any], rebuilt: dict[str, Any]) ->
 def _array(struct: dict[Any, Any]) -> Any:
     array = arrays.array_in(struct)
     if array is struct:
-        raise Misfit("this program hasn't imported numpy. Import it before the node starts")
+        raise Mismatch("this program hasn't imported numpy. Import it before the node starts")
     return array
 
 
@@ -306,13 +306,13 @@ def _object(name: Atom, struct: dict[Any, Any], state: Reading) -> Any:
     classes.register_parts()
     kind = classes.find(name)
     if kind is None:
-        raise Misfit(
+        raise Mismatch(
             "this program has no class of that name. Import its module before the node starts. "
             f"If the class has moved or has a new name, put @barrel_p2p.sendable({str(name)!r}) before it"
         )
     # Stored data may come from a peer, so it runs no code that a message couldn't, except for default factories.
-    if kind not in classes.written and plain_classes.objection(kind) is not None:
-        raise Misfit(_why_unregistered(name, kind))
+    if kind not in classes.written and plain_classes.why_not_plain(kind) is not None:
+        raise Mismatch(_why_unregistered(name, kind))
     if (load := classes.own_loads.get(kind)) is not None:
         return struct if any(state.left[each][1] for each in state.left_in(struct)) else load(attributes_of(struct))
     match = Match(kind, struct)
@@ -323,14 +323,16 @@ def _object(name: Atom, struct: dict[Any, Any], state: Reading) -> Any:
         return struct
     is_renamed = state.may_be_renamed(name, match)
     if is_renamed and state.renamed is Renamed.ERROR:
-        raise Misfit(_ways_after_rename(match, state.reader))
+        raise Mismatch(_ways_after_rename(match, state.reader))
     if is_renamed or (parts and models.is_model(kind)):  # validation would fill in the defaults
         state.left[id(struct)] = (struct, None)
         return struct
     if issubclass(kind, enum.Enum) and not issubclass(kind, enum.Flag):
         member = match.attributes.get(classes.NAME)
         if isinstance(member, str) and member not in kind.__members__:
-            raise Misfit(f"the enum has no member {str(member)!r}. Add it again; it may be an alias of another member")
+            raise Mismatch(
+                f"the enum has no member {str(member)!r}. Add it again; it may be an alias of another member"
+            )
     return match.build(classes.conversion(kind)[1], is_stored=True)
 
 

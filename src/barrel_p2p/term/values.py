@@ -153,7 +153,7 @@ def _refuse_renamed_parts(kind: type, struct: dict[Any, Any]) -> None:
     """The validation of a model would make a model of such a part, with the default of the new field."""
     for match in stored.renamed_within(list(struct.values())):
         if match.kind in (models.parts(kind) or ()):
-            raise versions.Misfit(f"a field of its {match.kind.__qualname__} may have been renamed")
+            raise versions.Mismatch(f"a field of its {match.kind.__qualname__} may have been renamed")
 
 
 def refused(struct: dict[Any, Any], error: BaseException) -> None:

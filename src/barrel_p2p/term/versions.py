@@ -24,7 +24,7 @@ from barrel_p2p.term.types import STRUCT
 log = logging.getLogger("barrel_p2p.term")
 
 
-class Misfit(ValueError):
+class Mismatch(ValueError):
     """Says why a class doesn't take a struct, and what to do."""
 
 
@@ -84,15 +84,15 @@ class Match:
         return f"it lacks the field {min(self.absent)!r}, and has the unknown field {min(map(str, self.unknown))!r:.80}"
 
     def build(self, load: Callable[[dict[str, Any]], Any], *, is_stored: bool) -> Any:
-        """Make the object. Raises ``Misfit``, or whatever the class raises."""
+        """Make the object. Raises ``Mismatch``, or whatever the class raises."""
         if not self.absent and not self.unknown:
             return load(self.attributes)
         if missing := self.lacks_required:
-            raise Misfit(f"it lacks the field {min(missing)!r}. Give that field a default")
+            raise Mismatch(f"it lacks the field {min(missing)!r}. Give that field a default")
         value = load(self.attributes)
         for field in sorted(self.absent):
             if not hasattr(value, field):  # ``__init__`` doesn't take it, and nothing else has set it
-                raise Misfit(f"it lacks the field {field!r}. Give that field a default")
+                raise Mismatch(f"it lacks the field {field!r}. Give that field a default")
         if self.unknown:
             unknown_fields.keep(value, unknown_fields.Unknown(self.unknown, is_stored))
             self._tell()

@@ -21,7 +21,7 @@ from barrel_p2p.membership.owned_map import MAX_GONE
 from barrel_p2p.membership.packing import MAX_SLOTS
 from barrel_p2p.membership.service import ERLANG_LEASES, NODE_LEASES
 from barrel_p2p.node.node import Node
-from barrel_p2p.overlay.hyparview.links import MAX_INSISTENT
+from barrel_p2p.overlay.hyparview.links import MAX_DISPLACERS
 from barrel_p2p.overlay.hyparview.passive import MAX_BURIED
 from barrel_p2p.registry import search
 from barrel_p2p.registry.service import REGISTRY, RegistryService
@@ -91,7 +91,7 @@ def of_tables(scenario: Scenario, members: int) -> dict[str, int]:
         "hyparview._passive._faults": view.passive_size,
         "hyparview._passive._buried": MAX_BURIED,
         "hyparview._pending": 3 * view.active_size,
-        "hyparview._insisted": MAX_INSISTENT,
+        "hyparview._displaced_at": MAX_DISPLACERS,
         "plumtree._eager": view.active_size + tree.max_strangers,
         "plumtree._lazy": view.active_size + tree.max_strangers,
         "plumtree._answered_at": view.active_size + tree.max_strangers,

@@ -133,7 +133,7 @@ class QuicCarrier(Carrier):
         if self._secret is not None:
             text = "the key of this node follows from its cluster_secret: change the secret"
             raise ConfigError(text, "cluster_secret")
-        return self.pin_writer.errands.start(self._replace_key)
+        return self.pin_writer.io.start(self._replace_key)
 
     def _replace_key(self) -> None:
         own = self._store.rotate(self._name, in_use=self._own_identity, chain=self._settings.auth.chain)
@@ -144,13 +144,13 @@ class QuicCarrier(Carrier):
     async def rotate_certificate(self) -> None:
         """Take a new TLS certificate for the connections to come. Raises ConfigError if the disk refuses."""
         assert self._transport is not None
-        self._certificate = await asyncio.shield(self.pin_writer.errands.start(certificate.rotate, self._data_dir.quic))
+        self._certificate = await asyncio.shield(self.pin_writer.io.start(certificate.rotate, self._data_dir.quic))
         self._transport.set_certificate(self._certificate.certificate_der, self._certificate.private_key_der)
 
     async def close(self) -> None:
         async with AsyncExitStack() as stack:  # takes each step even if another one fails or is cancelled
             if self.keys is not None:
-                stack.push_async_callback(self.pin_writer.errands.finish)
+                stack.push_async_callback(self.pin_writer.io.finish)
             if self._published is not None:
                 stack.callback(self._discovery.unpublish, self._name, self._published)
                 self._published = None

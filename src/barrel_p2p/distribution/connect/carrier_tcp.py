@@ -46,7 +46,7 @@ class TcpDialing(_OverTcp, Dialing): ...
 
 class TcpAccepting(_OverTcp, Accepting):
     def give_way(self) -> None:
-        self.connection.excuse()
+        self.connection.exempt_from_penalty()
         super().give_way()
 
 

@@ -145,7 +145,7 @@ class _KeyExchange(Establishing):
 
     def _await_pin(self, writing: asyncio.Future[None], event: Connected) -> None:
         """The peer's messages wait in the transport meanwhile."""
-        self._pinning = start_task(self._settings.pins.errands.in_time(writing), self._loop)
+        self._pinning = start_task(self._settings.pins.io.in_time(writing), self._loop)
         self._pinning.add_done_callback(lambda _: self._step(self._pinned, writing, event))
         writing.add_done_callback(asyncio.Future.exception)  # The handshake may end before it asks.
 

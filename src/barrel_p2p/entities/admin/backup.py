@@ -28,7 +28,7 @@ class Observer:
     """Follows a backup or a restore. An error that it raises ends the work."""
 
     def advanced(self, done: int, total: int | None) -> None:
-        """So many entries of the present part are copied."""
+        """This many entries of the present part are copied."""
 
     def skipped(self, key: bytes) -> None:
         """A restore has left a key out, because it has another state. ``key`` is its row, or its term in a table."""

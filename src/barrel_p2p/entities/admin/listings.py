@@ -26,10 +26,10 @@ class Listings(Generic[Item]):
         self._open: dict[tuple[str, str, int], AsyncGenerator[Item, None]] = {}
 
     async def page(
-        self, asker: str, kind: str, begin: Callable[[], AsyncGenerator[Item, None]], cursor: int
+        self, requester: str, kind: str, begin: Callable[[], AsyncGenerator[Item, None]], cursor: int
     ) -> tuple[tuple[Item, ...], int]:
         """Return a page, and the cursor of the next page or 0."""
-        rows = self._open.pop((asker, kind, cursor), None) if cursor else begin()
+        rows = self._open.pop((requester, kind, cursor), None) if cursor else begin()
         if rows is None:
             raise Refused(
                 f"this listing of {kind!r} has ended, because its host has restarted or has too many: repeat it"
@@ -43,7 +43,7 @@ class Listings(Generic[Item]):
         else:
             return tuple(page), 0
         cursor = self._rng.randrange(1, 1 << 62)
-        self._open[asker, kind, cursor] = rows
+        self._open[requester, kind, cursor] = rows
         await self.close(keep=MAX_LISTINGS)
         return tuple(page), cursor
 

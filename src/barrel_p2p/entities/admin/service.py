@@ -145,11 +145,11 @@ class StateAdmin(NodeService):
                 "that host. A client has no fixed name, so use a Node, or give a barrel command such a name with --as"
             )
 
-    async def _perform(self, asker: Atom, kind: str, request: wire.Request) -> wire.Result:
+    async def _perform(self, requester: Atom, kind: str, request: wire.Request) -> wire.Result:
         if isinstance(request, wire.Init):
             return await self._init(request)
         if isinstance(request, wire.NodeRequest):
-            return await self._member.perform(asker, request)
+            return await self._member.perform(requester, request)
         host, hosts = self._entities.hosts.get(kind), partial(self.living, kind)
         if host is None:
             advice = (
@@ -162,15 +162,15 @@ class StateAdmin(NodeService):
         match request:
             case wire.List(cursor, False, whole):
                 begin = partial(records.rows if whole else records.rows_with_states, host)
-                rows, cursor = await self._keys.page(asker, kind, begin, cursor)
+                rows, cursor = await self._keys.page(requester, kind, begin, cursor)
                 return wire.Result(rows=rows, cursor=cursor)
             case wire.List(cursor, _, whole):
                 listed = partial(records.reminders, host, also_of_records=not whole)
-                reminders, cursor = await self._reminders.page(asker, kind, listed, cursor)
+                reminders, cursor = await self._reminders.page(requester, kind, listed, cursor)
                 return wire.Result(reminders=reminders, cursor=cursor)
             case wire.Scan(cursor, whole):
                 entries, cursor = await self._entries.page(
-                    asker, kind, partial(records.entries, host, whole=whole), cursor
+                    requester, kind, partial(records.entries, host, whole=whole), cursor
                 )
                 return wire.Result(entries=entries, cursor=cursor)
             case wire.Read(row, whole):

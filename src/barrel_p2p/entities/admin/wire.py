@@ -44,7 +44,7 @@ class Reminder(Struct, frozen=True, array_like=True):
 class List(Struct, frozen=True, tag="list"):
     """Asks for the next keys or reminders of a listing. The cursor 0 begins one.
 
-    ``whole``: the asker reads whole records. It gets also the keys without a state, and no reminder of a record.
+    ``whole``: the requester reads whole records. It gets also the keys without a state, and no reminder of a record.
     """
 
     cursor: int

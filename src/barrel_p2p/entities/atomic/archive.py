@@ -64,9 +64,8 @@ class Archive:
     def __init__(self, context: ServiceContext, of_key: Segments) -> None:
         self._context = context
         self._segments = of_key
-        self._indexes: dict[
-            SegmentLink, list[_Loaded]
-        ] = {}  # By the newest segment of a chain. The newest comes first.
+        # By the newest segment of a chain. The newest comes first.
+        self._indexes: dict[SegmentLink, list[_Loaded]] = {}
 
     def rules_out(self, chains: tuple[Chain, ...], id_: bytes) -> bool:
         """Whether it is known without a read that no segment has an id."""

@@ -40,9 +40,8 @@ from barrel_p2p.entities.record.record import (
     living,
 )
 
-MAX_SETTLED: Final = (
-    64  # So many settled replies go to a segment. Each write carries them, and a segment costs two writes.
-)
+#: The number of settled replies that go to one segment. Each write carries them, and a segment costs two writes.
+MAX_SETTLED: Final = 64
 MAX_SETTLED_BYTES: Final = 64 << 10
 MAX_PINNED: Final = 1024  # The most replies that a key keeps for retries. Further calls wait.
 MAX_HELD: Final = 4096  # The most replies held for entities. Small ones then take a sixth of the largest record.

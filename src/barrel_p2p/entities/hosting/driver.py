@@ -60,7 +60,7 @@ log = logging.getLogger("barrel_p2p.entities")
 
 RESTART_DRAIN_S: Final = 2.0  # How long a process may finish its calls when an operator restarts it.
 LEAVE_S: Final = 5.0  # The timeout of a handover that makes no progress. The store or other hosts may be down.
-MANY_QUEUED: Final = 1000  # A key that waits behind so many others for a slot gives up its process.
+MANY_QUEUED: Final = 1000  # A key that waits behind this many others for a slot gives up its process.
 PROGRESS_POLL_S: Final = 0.5  # The poll interval while a stopping node hands its entities over.
 
 
@@ -177,8 +177,8 @@ class HostDriver(Driver):
                 self._send(peer, message)
                 if self.notices.slow and message[0] == FOUND:
                     self.notices.tell(peer, Key(message[1]))
-            case events.Pass(key, asker, deadline):
-                self._router.pass_question(self.kind, key, asker, deadline)
+            case events.Pass(key, requester, deadline):
+                self._router.pass_question(self.kind, key, requester, deadline)
             case events.Fetch(key):
                 variables = self._runtime.fresh_variables()
                 self._fetches[key.id] = start_task(self._fetch(key), self._runtime.loop, context=variables)
@@ -350,7 +350,7 @@ class HostDriver(Driver):
         for running in self.reminders.running():
             entity = self._entities.get(running.key.id)
             if entity is running:
-                self.reminders.excuse(running)
+                self.reminders.mark_interrupted(running)
                 self.tell(events.Restart(running.key))
             if entity is running and entity.drain is not None:
                 entity.drain.cut_now(f"a backup or a restore has waited {self.drain_timeout:g} s for its reminder")

@@ -35,7 +35,7 @@ class Find(Struct, frozen=True):
     """A node asks for the process of a key."""
 
     key: Key
-    asker: Atom
+    requester: Atom
 
 
 class Running(Struct, frozen=True):
@@ -158,10 +158,10 @@ Event = (
 
 
 class Pass(Struct, frozen=True):
-    """This host doesn't own the key that ``asker`` looks for. Pass the question on."""
+    """This host doesn't own the key that ``requester`` looks for. Pass the question on."""
 
     key: Key
-    asker: Atom
+    requester: Atom
     deadline: float
 
 

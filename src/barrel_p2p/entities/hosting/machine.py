@@ -99,7 +99,7 @@ class _Wanted(Struct):
     """A key that needs a process."""
 
     key: Key
-    askers: dict[Atom, None] = field(default_factory=dict)  # until they are answered
+    requesters: dict[Atom, None] = field(default_factory=dict)  # until they are answered
     deadline: float = -inf  # Its last caller times out then.
     asked: float = -inf
     lives_on: bool = False  # It had a process that must go on, whether or not somebody waits.
@@ -112,7 +112,7 @@ class _Wanted(Struct):
 class Host(TableMachine[events.Event, events.Action]):
     """One host of a kind::
 
-        actions = host.handle(Find(Key("user-42"), asker), now=context.now())
+        actions = host.handle(Find(Key("user-42"), requester), now=context.now())
 
     Args:
         node, creation: The name and the creation of this node.
@@ -138,7 +138,7 @@ class Host(TableMachine[events.Event, events.Action]):
         self._fetching: dict[Hashable, Key] = {}  # ``Start`` was not ordered for these processes yet.
         self._wanted: dict[Hashable, _Wanted] = {}
         self._starts = StartQueue()
-        self._chores: deque[Iterator[None]] = deque()  # Each step deals with one key.
+        self._pending_work: deque[Iterator[None]] = deque()  # Each step deals with one key.
         self._is_resting = False  # A slice is used up, and the timer ``GO_ON`` runs.
         self._to_end: list[Hashable] = []  # These keys move, but their processes were not asked to end yet.
         self._end_slice = END_SLICE  # The number of processes to ask per turn.
@@ -154,8 +154,8 @@ class Host(TableMachine[events.Event, events.Action]):
         if self.views.expire_quorum():  # before the host does anything else
             self._lost_quorum()
         self._handlers[type(event)](self, event)
-        if self._chores and not self._is_resting:
-            self._do_chores()
+        if self._pending_work and not self._is_resting:
+            self._do_pending_work()
         if self._starts and not self._is_resting:
             self._begin_starts()
         return self._actions.items
@@ -195,16 +195,16 @@ class Host(TableMachine[events.Event, events.Action]):
     def _for_each(self, items: list[ItemT], step: Callable[[ItemT], None]) -> None:
         """Take the first steps at the end of this event, and the others in later turns."""
         if items:
-            self._chores.append(map(step, items))
+            self._pending_work.append(map(step, items))
 
-    def _do_chores(self) -> None:
+    def _do_pending_work(self) -> None:
         left = SLICE
-        while self._chores:
-            left -= len(list(islice(self._chores[0], left)))
+        while self._pending_work:
+            left -= len(list(islice(self._pending_work[0], left)))
             if not left:
                 self._rest()
                 return
-            self._chores.popleft()
+            self._pending_work.popleft()
         self._check_left()
 
     def _rest(self) -> None:
@@ -214,10 +214,10 @@ class Host(TableMachine[events.Event, events.Action]):
     # --- looking for a process ----------------------------------------------------------------------------------------
 
     def _on_find(self, event: events.Find) -> None:
-        self._find(event.key, event.asker)
+        self._find(event.key, event.requester)
 
-    def _find_all(self, asker: Atom, keys: list[Key], timeouts: list[float]) -> None:
-        self._callers[asker] = True
+    def _find_all(self, requester: Atom, keys: list[Key], timeouts: list[float]) -> None:
+        self._callers[requester] = True
         now = self._actions.now
         rejected_keys = []
         rejected_timeouts = []
@@ -227,50 +227,50 @@ class Host(TableMachine[events.Event, events.Action]):
                 rejected_keys.append(key.term)
                 rejected_timeouts.append(to_ms(timeout))
             else:
-                self._find(key, asker, now + timeout)
+                self._find(key, requester, now + timeout)
         if rejected_keys:
-            self._actions.send(asker, OVERLOADED, rejected_keys, rejected_timeouts)
+            self._actions.send(requester, OVERLOADED, rejected_keys, rejected_timeouts)
 
-    def _find(self, key: Key, asker: Atom, deadline: float = inf) -> None:
+    def _find(self, key: Key, requester: Atom, deadline: float = inf) -> None:
         process = self._processes.get(key.id)
-        self._callers[asker] = True
+        self._callers[requester] = True
         if self.views.owner(key.part) != self._node and not self.views.is_moving(key):
-            self._actions.append(events.Pass(key, asker, deadline))
+            self._actions.append(events.Pass(key, requester, deadline))
         elif process is not None and process.stage in (_Stage.RUNNING, _Stage.LINGERING):
-            self._answer(process, asker)
+            self._answer(process, requester)
         elif process is None and (holder := self.views.holder(key)) is not None:
             if key.id in self._wanted:  # else a later answer from here could overtake what the holder passes on
-                self._wanted[key.id].askers.pop(asker, None)
-            self._actions.send(holder, FIND, key.term, asker)
+                self._wanted[key.id].requesters.pop(requester, None)
+            self._actions.send(holder, FIND, key.term, requester)
         else:
-            self._want_process(key, asker, deadline)
+            self._want_process(key, requester, deadline)
 
-    def _answer(self, process: _Process, asker: Atom) -> None:
-        process.readers[asker] = None
-        self._callers[asker] = True
-        self._actions.send(asker, FOUND, process.key.term, process.pid)
+    def _answer(self, process: _Process, requester: Atom) -> None:
+        process.readers[requester] = None
+        self._callers[requester] = True
+        self._actions.send(requester, FOUND, process.key.term, process.pid)
 
-    def _want_process(self, key: Key, asker: Atom | None = None, deadline: float = inf) -> None:
+    def _want_process(self, key: Key, requester: Atom | None = None, deadline: float = inf) -> None:
         wanted = self._wanted.get(key.id)
         if wanted is None:
             if len(self._wanted) >= MAX_WANTED:
                 return
             wanted = self._wanted[key.id] = _Wanted(key)
-        if asker is None:
+        if requester is None:
             wanted.lives_on = True
         else:
-            wanted.askers[asker] = None
+            wanted.requesters[requester] = None
             wanted.asked = self._actions.now
             wanted.deadline = max(wanted.deadline, deadline)
         self._advance(key)
 
     def _give_up(self, wanted: _Wanted) -> None:
-        """Start no process. The askers must know, because they may have later callers by now."""
+        """Start no process. The requesters must know, because they may have later callers by now."""
         del self._wanted[wanted.key.id]
-        for asker in wanted.askers:
-            if asker in self._callers and wanted.deadline < inf:
+        for requester in wanted.requesters:
+            if requester in self._callers and wanted.deadline < inf:
                 left = min(wanted.deadline - self._actions.now, self._starts.margin_s(self._actions.now))
-                self._actions.send(asker, OVERLOADED, [wanted.key.term], [to_ms(left)])
+                self._actions.send(requester, OVERLOADED, [wanted.key.term], [to_ms(left)])
 
     # --- starting -----------------------------------------------------------------------------------------------------
 
@@ -281,7 +281,7 @@ class Host(TableMachine[events.Event, events.Action]):
         """Queue a wanted key, if its process may start."""
         wanted = self._wanted.get(key.id)
         if wanted is not None and key.id not in self._processes and self.may_start(key):
-            self._starts.add(key, self._actions.now, is_awaited=bool(wanted.askers) or key.id in self._always)
+            self._starts.add(key, self._actions.now, is_awaited=bool(wanted.requesters) or key.id in self._always)
 
     def _begin_starts(self) -> None:
         now = self._actions.now
@@ -362,7 +362,7 @@ class Host(TableMachine[events.Event, events.Action]):
         if event.key.id in self._processes:
             waiting |= self._processes[event.key.id].readers
         if event.key.id in self._wanted:
-            waiting |= self._wanted[event.key.id].askers
+            waiting |= self._wanted[event.key.id].requesters
         for node in waiting:
             if node in self._callers:
                 self._actions.send(node, WAITS, event.key.term, event.text)
@@ -380,19 +380,19 @@ class Host(TableMachine[events.Event, events.Action]):
             self._answer_all(process)
 
     def _answer_all(self, process: _Process) -> None:
-        """The old host asks if it has messages to pass on. Other askers then go through it, so they can't overtake."""
+        """The old host asks if it has messages to pass on. Other nodes then go through it, so they can't overtake."""
         wanted = self._wanted.pop(process.key.id, None)
         if wanted is None:
             return
         old_host = wanted.old_host
-        if old_host is not None and old_host in wanted.askers and old_host in self._callers:
-            del wanted.askers[old_host]
+        if old_host is not None and old_host in wanted.requesters and old_host in self._callers:
+            del wanted.requesters[old_host]
             self._answer(process, old_host)
-            for asker in wanted.askers:
-                self._actions.send(old_host, FIND, process.key.term, asker)
+            for requester in wanted.requesters:
+                self._actions.send(old_host, FIND, process.key.term, requester)
         else:
-            for asker in wanted.askers:
-                self._answer(process, asker)
+            for requester in wanted.requesters:
+                self._answer(process, requester)
 
     def _on_not_running(self, event: events.NotRunning) -> None:
         key = event.key
@@ -401,8 +401,8 @@ class Host(TableMachine[events.Event, events.Action]):
         process = self._remove(key)
         if not process.is_ending and not process.needs_successor and key.id in self._wanted:
             wanted = self._wanted.pop(key.id)
-            for asker in wanted.askers:
-                self._actions.send(asker, FAILED, key.term, event.reason)
+            for requester in wanted.requesters:
+                self._actions.send(requester, FAILED, key.term, event.reason)
         self._release(key)
 
     def _remove(self, key: Key) -> _Process:
@@ -584,9 +584,9 @@ class Host(TableMachine[events.Event, events.Action]):
         if owner is None or owner == self._node or self.views.is_moving(key) or key.id not in self._wanted:
             return
         wanted = self._wanted.pop(key.id)
-        for asker in wanted.askers:
-            self._actions.append(events.Pass(key, asker, wanted.deadline))
-        if wanted.lives_on or not wanted.askers:
+        for requester in wanted.requesters:
+            self._actions.append(events.Pass(key, requester, wanted.deadline))
+        if wanted.lives_on or not wanted.requesters:
             self._actions.send(owner, RELEASED, key.term)
 
     def _check_barrier(self) -> None:
@@ -626,7 +626,7 @@ class Host(TableMachine[events.Event, events.Action]):
         return Remaining(len(self._processes), len(self._gone))
 
     def _check_left(self) -> None:
-        if not self.views.leaves or self._has_left or self._processes or self._gone or self._chores:
+        if not self.views.leaves or self._has_left or self._processes or self._gone or self._pending_work:
             return
         if not self.views.active or self.views.is_open:
             self._has_left = True

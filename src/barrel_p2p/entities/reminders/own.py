@@ -87,7 +87,7 @@ class _Attempt(Struct):
     name: str
     reminder: Reminder
     run: Run
-    is_excused: bool = False  # Its host has made it fail.
+    is_interrupted: bool = False  # Its host has made it fail.
 
 
 class OwnReminders:
@@ -294,7 +294,7 @@ class OwnReminders:
             raise
         except asyncio.CancelledError:  # Only an exit signal can be the fault of the run, as from a linked worker.
             is_killed = entity.process.status != RUNNING and not is_orderly(entity.process.exit_reason)
-            if is_killed and not attempt.is_excused:
+            if is_killed and not attempt.is_interrupted:
                 self._attempts.failed(entity.key, name, reminder)
             raise
         except BarrelError as error:
@@ -305,13 +305,13 @@ class OwnReminders:
 
     def _count_failure(self, entity: Reminded, attempt: _Attempt) -> None:
         self._failed[entity] = attempt.run
-        if not attempt.is_excused:
+        if not attempt.is_interrupted:
             self._attempts.failed(entity.key, attempt.name, attempt.reminder)
 
-    def excuse(self, entity: EntityProcess) -> None:
+    def mark_interrupted(self, entity: EntityProcess) -> None:
         """The running reminder fails because its host stops or interrupts it, which counts as no attempt."""
         if entity in self._running:
-            self._running[entity].is_excused = True
+            self._running[entity].is_interrupted = True
 
     async def settle(self, entity: Reminded) -> None:
         """Store what has failed. A process that leaves also takes back its markers, which would count as crashes."""

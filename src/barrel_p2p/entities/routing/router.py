@@ -84,7 +84,7 @@ class _Message(Struct, eq=False):
 class _Question(Struct, frozen=True):
     """Another node looks for the same process."""
 
-    asker: Atom
+    requester: Atom
 
 
 class Router(Driver, Resolver):
@@ -318,10 +318,10 @@ class Router(Driver, Resolver):
 
     # --- events -------------------------------------------------------------------------------------------------------
 
-    def pass_question(self, kind: str, key: Key, asker: Atom, deadline: float) -> None:
+    def pass_question(self, kind: str, key: Key, requester: Atom, deadline: float) -> None:
         """A host was asked for a key that it doesn't own."""
-        if asker != self._runtime.name:
-            self.tell(routes.Wanted(kind, key, _Question(asker), deadline, repeats=True))
+        if requester != self._runtime.name:
+            self.tell(routes.Wanted(kind, key, _Question(requester), deadline, repeats=True))
 
     def heard(self, peer: Atom, kind: str, message: Any) -> None:
         checked = read(message)
@@ -399,7 +399,7 @@ class Router(Driver, Resolver):
         if isinstance(item, asyncio.Future):
             set_result(item, pid)
         elif isinstance(item, _Question):
-            self._send(kind, pid.node, (FIND, key.term, item.asker))
+            self._send(kind, pid.node, (FIND, key.term, item.requester))
         else:
             self._take_out(item)
             try:

@@ -55,7 +55,7 @@ class ErlangNodes(PeerListener):
 
     async def register_there(self, name: Any, pid: Pid, method: Any, *, replace: bool) -> bool:
         """Let the node of an Erlang process register it, because that node reaches all who must know."""
-        fun = Export(GLOBAL, NONE, 3) if method == NONE else method  # OTP insists on a fun. This one fails.
+        fun = Export(GLOBAL, NONE, 3) if method == NONE else method  # OTP requires a fun. This one fails.
         function = "re_register_name" if replace else "register_name"
         return is_word(await self._kernel.rpc(pid.node, "global", function, [name, pid, fun], None), "yes")
 

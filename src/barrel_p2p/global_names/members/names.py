@@ -178,7 +178,7 @@ class MemberNames(PeerListener):
     async def _search(self) -> None:
         await self._joining.status.settled(with_any_member=True)
         arrivals = self._arrivals
-        checksums = await self._waves.ask_all(CHECKSUM, insists=False)
+        checksums = await self._waves.ask_all(CHECKSUM, waits_for_all=False)
         await self._pull_differing(checksums)
         self._searched_at = max(self._searched_at, arrivals)
 

@@ -89,10 +89,10 @@ class Waves:
         self.missed: list[Atom] = []
         membership.watch(self._peer_changed)
 
-    async def ask_all(self, question: Any, also: Iterable[Atom] = (), *, insists: bool = True) -> Answers:
+    async def ask_all(self, question: Any, also: Iterable[Atom] = (), *, waits_for_all: bool = True) -> Answers:
         """Return the answers of all living members, of ``also``, and of the clients that the waves have reached.
 
-        Unless it ``insists``, it leaves out the nodes that two waves have missed, and whose paths are silent.
+        Without ``waits_for_all``, it leaves out the nodes that two waves have missed, and whose paths are silent.
         """
         answers: Answers = {}
         missing: list[Atom] = []
@@ -109,7 +109,7 @@ class Waves:
                     origins = earlier_origins | origins  # The retries that have overtaken it know of later waves.
                     fallback = None
                 else:
-                    if is_overdue and insists and fallback is None:
+                    if is_overdue and waits_for_all and fallback is None:
                         fallback = self._requests.start(self._send(question, missing, outlasts_silence=True))
                     heard, later_origins = await self._send(question, missing if is_overdue else [])
                     origins |= later_origins  # A retry may reach none of the nodes that have reported a rival.
@@ -117,7 +117,7 @@ class Waves:
                 awaited = set(missing) if len(answers) > 1 else None
                 answers |= heard
                 missing = self.missed = self._missing(answers, awaited, also, origins)
-                if pause and not insists:
+                if pause and not waits_for_all:
                     missing = [node for node in missing if self._table[node].is_responsive]
                 if not missing:
                     return answers

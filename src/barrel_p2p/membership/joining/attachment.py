@@ -35,7 +35,7 @@ class Attachment:
     @property
     def _has_no_cluster(self) -> bool:
         has_left_for_good = self._status.state is JoinState.LEFT and not self._context.options.contact_nodes
-        return self._status.is_adrift or (self._context.is_client and has_left_for_good)
+        return self._status.is_standalone_client or (self._context.is_client and has_left_for_good)
 
     async def wait_to_ask(self) -> None:
         """Wait until ``can_ask``. Raises NotConnected if the node stops, or is a client that looks for no cluster.

@@ -165,7 +165,7 @@ class EarlyMessages(NodeService):
 
     def _status_changed(self) -> None:
         if self._overlay.linked or self.status.state is not JoinState.JOINING:
-            if self.status.is_adrift:
+            if self.status.is_standalone_client:
                 self.give_up(_ALL_NODES)
             self.release(_ALL_NODES)
         self._context.call_soon(self._review)  # Another watcher may begin a lookup first.
@@ -199,7 +199,7 @@ class EarlyMessages(NodeService):
         if (
             kept.to is None
             or (self.status.awaits_cluster and not self.status.has_had_neighbour)
-            or self.status.is_adrift
+            or self.status.is_standalone_client
         ):
             self._lost_before_join += 1
             text = "%s has not joined its cluster, and drops messages for other nodes, because %s. Check contact_nodes"

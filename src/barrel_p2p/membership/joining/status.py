@@ -142,7 +142,7 @@ class JoinStatus(PeerListener):
         return self.state in (JoinState.JOINING, JoinState.ISOLATED)
 
     @property
-    def is_adrift(self) -> bool:
+    def is_standalone_client(self) -> bool:
         """Whether the node is a client that has no cluster, and looks for none."""
         return self._kernel.is_client and self.state is JoinState.STANDALONE
 
@@ -209,12 +209,12 @@ class JoinStatus(PeerListener):
     def require(self, consequence: str) -> None:
         """Like ``use``, but raise NotConnected if this node is a client that finds no cluster by that."""
         self.use()
-        if self.is_adrift:
+        if self.is_standalone_client:
             raise self.no_cluster(consequence)
 
     async def require_and_wait(self, consequence: str) -> None:
         await self.use_and_wait()
-        if self.is_adrift:
+        if self.is_standalone_client:
             await raise_next_turn(self.no_cluster(consequence))
 
     def no_cluster(self, consequence: str) -> NotConnected:

@@ -29,7 +29,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from barrel_p2p.disk.errands import Errands
+from barrel_p2p.disk.best_effort import BestEffortIo
 from barrel_p2p.disk.files import AccessDenied
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.net.discovery.dns import RESOLVE_TIMEOUT, SERVICE, ServiceRecords, Unanswered, resolve_host
@@ -123,7 +123,7 @@ class Discovery:
         self._options = options
         self._backend = options.discover
         self._files = EndpointFiles(Path(directory)) if directory is not None else None
-        self._errands = Errands()
+        self._io = BestEffortIo()
         self._published_names: list[str] = []  # as of the last lookup that has found no file
         self._services = ServiceRecords() if options.dns_srv else None
         self._resolve = resolve
@@ -165,9 +165,7 @@ class Discovery:
         yield await self._answer(NAME, [(host, port) for port in ports])
 
     async def _read(self, files: EndpointFiles, path: Path) -> Address | str:
-        if not self._errands.hangs and await self._errands.in_time(
-            reading := self._errands.start(self._read_entry, files, path)
-        ):
+        if not self._io.hangs and await self._io.in_time(reading := self._io.start(self._read_entry, files, path)):
             return reading.result()
         return "can't be read, because its disk hangs"
 

@@ -48,11 +48,11 @@ CONTACT_AT_START: Final = 0.05  # until a new node tries a contact; others may s
 FIRST_CONTACT: Final = 1.0  # from the loss of the last neighbour until a contact is tried; the Erlang library's value
 MAX_CONTACT_WAIT: Final = 12  # the longest pause between two tries, in units of ``contact_retry_ms``: a minute
 MAX_ROUND: Final = 16  # contacts that are tried without a pause
-HEARSAY: Final = 15.0  # until a node of a small cluster has heard of all others: one and a half shuffle periods
+DISCOVERY_TIME: Final = 15.0  # until a node of a small cluster has heard of all others: one and a half shuffle periods
 SETTLED: Final = 60.0  # The age in seconds from which a neighbour keeps its place. A cluster has formed by then.
 YIELDING: Final = 2  # places of a full view that peers can take from others; a node without neighbours needs one
-INSIST_PERIOD: Final = 10.0  # between two places that a peer takes from others: the shuffle period
-MAX_INSISTENT: Final = 256  # peers whose last such place is remembered
+DISPLACE_PERIOD: Final = 10.0  # between two places that a peer takes from others: the shuffle period
+MAX_DISPLACERS: Final = 256  # peers whose last such place is remembered
 RENEW_PERIOD: Final = 3600.0  # after which a node chooses a new neighbour, if it had no need to before
 MAX_FAILURES: Final = 64  # failed dials in a row, for names that others told; more than twice the passive view
 FORGIVEN: Final = 1.0  # failed dials that are forgotten in a second
@@ -106,8 +106,8 @@ class Links(TableMachine[Event, Action]):
         self._refusals = 0  # since the last shuffle
         self._failures = 0.0  # see ``_may_dial``
         self._failed_at = float("-inf")
-        # An entry stays until ``MAX_INSISTENT`` others have followed.
-        self._insisted: dict[str, float] = {}  # when a peer last took the place of another one
+        # An entry stays until ``MAX_DISPLACERS`` others have followed.
+        self._displaced_at: dict[str, float] = {}  # when a peer last took the place of another one
         self._chosen_at = float("-inf")  # when we last chose a neighbour
         self._sent: list[str] = []  # the passive peers in our last shuffle
         self._contacts = config.contact_nodes
@@ -241,17 +241,17 @@ class Links(TableMachine[Event, Action]):
             self._wake_at("pending", min(pending.deadline for pending in self._pending.values()))
         self._fill()
 
-    def _fill(self, *, desperate: bool = False) -> None:
+    def _fill(self, *, retries_refusers: bool = False) -> None:
         """Ask as many passive peers at a time as there are free places.
 
-        If ``desperate``, ask even peers that refused just now.
+        If ``retries_refusers``, ask even peers that refused just now.
         """
         free = self._wanted - self._taken
         if free <= 0 or not self._running or (self._active and self._refusals > free) or not self._may_dial():
             return
         free -= sum(pending.purpose in ("promote", "join") for pending in self._pending.values())
         while free > 0:
-            peer = self._passive.candidate(self._now, self._not_to_ask(), desperate=desperate)
+            peer = self._passive.candidate(self._now, self._not_to_ask(), retries_refusers=retries_refusers)
             if peer is None:
                 return
             self._attempt(peer, "promote")
@@ -348,13 +348,13 @@ class Links(TableMachine[Event, Action]):
         kept = list(dict.fromkeys(contacts + chosen + settled))[: self.config.active_size - YIELDING]
         return [peer for peer in self._active if peer not in kept]
 
-    def _may_insist(self, peer: str) -> bool:
+    def _permit_displacement(self, peer: str) -> bool:
         """Whether a peer may take the place of a neighbour now. It is recorded if so."""
         if self._channels[peer].is_client:
             return False
-        if self._now - self._insisted.get(peer, float("-inf")) < INSIST_PERIOD:
+        if self._now - self._displaced_at.get(peer, float("-inf")) < DISPLACE_PERIOD:
             return False
-        put_newest(self._insisted, peer, self._now, MAX_INSISTENT)
+        put_newest(self._displaced_at, peer, self._now, MAX_DISPLACERS)
         return True
 
     def _evict(self, peer: str) -> None:
@@ -413,8 +413,8 @@ class Links(TableMachine[Event, Action]):
             if not self._is_contact:
                 return
             wait = MAX_BACKOFF
-        elif self._now < self._contacted + HEARSAY:
-            wait = self._contacted + HEARSAY - self._now
+        elif self._now < self._contacted + DISCOVERY_TIME:
+            wait = self._contacted + DISCOVERY_TIME - self._now
         else:
             self._attempt(one_of(unheard, self._rng), "rejoin")
             if not self._passive.has_room():

@@ -235,7 +235,7 @@ class HyParView(Links):
             self._fill()
         elif event.answers and peer in self._leaves and not channel.is_client:
             self._reserved.pop(peer, None)
-            if not self._is_full or self._may_insist(peer):
+            if not self._is_full or self._permit_displacement(peer):
                 del self._leaves[peer]
                 self._place(peer, evicts_youngest=True)
             else:
@@ -287,7 +287,7 @@ class HyParView(Links):
     def _join(self, peer: str, message: Join) -> None:
         channel = self._channels[peer]
         if not self._is_linked(peer):
-            if self._has_room_for(peer) or self._may_insist(peer):
+            if self._has_room_for(peer) or self._permit_displacement(peer):
                 self._add(peer, joins=True)
             else:
                 self._one_sided(peer)  # it still gets neighbours by the names or the walks
@@ -344,7 +344,7 @@ class HyParView(Links):
             self._fill()
 
     def _neighbor(self, peer: str, message: Neighbor) -> None:
-        accept = self._is_linked(peer) or self._has_room_for(peer) or (message.high and self._may_insist(peer))
+        accept = self._is_linked(peer) or self._has_room_for(peer) or (message.high and self._permit_displacement(peer))
         self._send(peer, NeighborReply(accept))  # rule 4
         if accept and not self._is_linked(peer):
             self._add(peer)
@@ -370,7 +370,7 @@ class HyParView(Links):
 
     def _may_displace(self, peer: str, purpose: Purpose) -> bool:
         """Whether a peer that we asked takes the place of a neighbour. Anybody can send the walks that we accept."""
-        return purpose != "promote" and (purpose != "accept" or self._may_insist(peer))
+        return purpose != "promote" and (purpose != "accept" or self._permit_displacement(peer))
 
     def _one_sided(self, peer: str) -> None:
         """Handle a stranger that has us in its active view."""
@@ -418,7 +418,7 @@ class HyParView(Links):
         for name in names:
             # Erlang nodes name clients too.
             if name != self.name and not self._is_linked(name) and not has_ephemeral_name(name):
-                self._passive.add(name, self._now, sent, hearsay=name != origin and not self._is_client)
+                self._passive.add(name, self._now, sent, is_second_hand=name != origin and not self._is_client)
         if self.has_room:
             self._fill()
 
@@ -436,7 +436,7 @@ class HyParView(Links):
         elif event.timer == "reserved":
             self._end_reservations()
         else:
-            self._fill(desperate=not self._active)
+            self._fill(retries_refusers=not self._active)
 
     def _shuffle_tick(self) -> None:
         finds_none, self._refusals = self._refusals > 0, 0
@@ -459,7 +459,7 @@ class HyParView(Links):
         self._start_shuffles()
 
     def _renew(self) -> None:
-        """Insist on a neighbour of our own choice now and then.
+        """Get a neighbour of our own choice now and then, even if its view is full.
 
         Otherwise this node could have hostile neighbours only: they hold all places, or nobody else has room for it.
         A silent neighbour counts while its place is reserved, because it may only be busy.
@@ -467,7 +467,7 @@ class HyParView(Links):
         chose = any(self._channels[peer].chosen for peer in (*self._active, *self._reserved))
         if (not chose or self._now - self._chosen_at >= RENEW_PERIOD) and self._may_dial():
             # A peer that refused a request with low priority must accept this one.
-            peer = self._passive.candidate(self._now, self._pending, desperate=True)
+            peer = self._passive.candidate(self._now, self._pending, retries_refusers=True)
             if peer is not None:
                 self._attempt(peer, "renew")
 

@@ -41,12 +41,12 @@ class PassiveView:
         self._cleaned_at = float("-inf")
         # An entry stays until the name is too old, fails too often or makes room.
         self.names: dict[str, float] = {}  # when the peer gave its last sign of life, or others named it first
-        self._buried: dict[str, float] = {}  # names that grew too old, and until when hearsay is ignored
+        self._buried: dict[str, float] = {}  # names that grew too old, and until when reports of others are ignored
         self._left: dict[str, float] = {}  # nodes that have left, and until when their names are ignored
         # An entry stays until the name leaves the view, or its wait is ended.
         self._faults: dict[str, tuple[int, float]] = {}  # failures (0: it refused), and when it may be tried again
 
-    def add(self, peer: str, now: float, sent: list[str] | None = None, *, hearsay: bool = False) -> None:
+    def add(self, peer: str, now: float, sent: list[str] | None = None, *, is_second_hand: bool = False) -> None:
         """Add ``peer``. A full view drops a peer that failed, else one of ``sent``, else a random one.
 
         ``sent`` are the names that the other side of a shuffle got for this one (the paper's rule).
@@ -54,8 +54,8 @@ class PassiveView:
         names = self.names
         is_buried = now < self._buried.get(peer, now)
         if (
-            (hearsay and peer in names)
-            or (is_buried and hearsay)
+            (is_second_hand and peer in names)
+            or (is_buried and is_second_hand)
             or has_ephemeral_name(peer)
             or self.has_left(peer, now)
         ):
@@ -105,14 +105,14 @@ class PassiveView:
         if peer in self.names:
             self._faults[peer] = (0, now + wait * (0.75 + self._rng.random() / 2))
 
-    def candidate(self, now: float, taken: Container[str], *, desperate: bool = False) -> str | None:
+    def candidate(self, now: float, taken: Container[str], *, retries_refusers: bool = False) -> str | None:
         """Return a random peer that may be tried now, preferably one that never failed.
 
-        If ``desperate``, a peer that refused may be tried at any time.
+        If ``retries_refusers``, a peer that refused may be tried at any time.
         """
         faults = self._faults
         good = [p for p in self.names if p not in taken and (p not in faults or self._may_retry(p, now, failed=False))]
-        if not good and desperate:
+        if not good and retries_refusers:
             good = [p for p, (fails, _) in faults.items() if not fails and p not in taken]
         if not good and faults:
             good = [p for p in faults if p not in taken and self._may_retry(p, now, failed=True)]

@@ -67,7 +67,7 @@ from barrel_p2p.support.backoff import Backoff
 
 LAST_VERSION: Final = b"\xff" * versions.SIZE
 CONTENTION: Final = Backoff(0.01, TICK_S)  # The longest pause between two attempts to take a key.
-NEW_IN_A_ROW: Final = 8  # After so many new keys, a take expects another one. If it is wrong, it needs a further round.
+NEW_IN_A_ROW: Final = 8  # After this many new keys, a take expects another one. A wrong guess costs a round.
 
 _version_of: Final = attrgetter("version")
 

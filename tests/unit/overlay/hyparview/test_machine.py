@@ -24,7 +24,7 @@ from barrel_p2p.overlay.hyparview.events import (
     Shuffle,
     ShuffleReply,
 )
-from barrel_p2p.overlay.hyparview.links import HEARSAY, INSIST_PERIOD, MAX_FAILURES, SETTLED
+from barrel_p2p.overlay.hyparview.links import DISCOVERY_TIME, DISPLACE_PERIOD, MAX_FAILURES, SETTLED
 from barrel_p2p.overlay.hyparview.passive import MAX_LOST
 from barrel_p2p.support.machine import StopTimer, TimerFired
 from harness.overlay.membership import Node, full
@@ -275,7 +275,7 @@ def test_a_peer_takes_the_place_of_others_once_in_ten_seconds(message: Message, 
     for _ in range(3):
         node.receive("x", message)
         assert node.sent("x") == [answer] and "x" not in node.active
-    node.later(INSIST_PERIOD)
+    node.later(DISPLACE_PERIOD)
     node.receive("x", message)
     assert "x" in node.active
 
@@ -676,7 +676,7 @@ def test_a_contact_in_a_large_cluster_looks_even_for_contacts_that_others_mentio
     node.neighbor("e")
     node.receive("a", ShuffleReply(names("k", "p")))
     assert node.active == list(FIVE) and node.passive == ["k", "p"]
-    node.later(HEARSAY)
+    node.later(DISCOVERY_TIME)
     node.fire("contact")
     assert node.sent("k") == [Neighbor(high=True)]
 

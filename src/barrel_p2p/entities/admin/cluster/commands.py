@@ -48,19 +48,19 @@ class Progress:
     """Follows a command."""
 
     def waiting(self, running: int) -> None:
-        """So many reminders have yet to finish."""
+        """This many reminders have yet to finish."""
 
     def advanced(self, part: Part, done: int, total: int | None) -> None:
         pass
 
     def releasing(self, part: Part, done: int, total: int | None) -> None:
-        """The reminders of so many restored keys no longer wait for the restore."""
+        """The reminders of this many restored keys no longer wait for the restore."""
 
     def skipped(self, part: Part, key: bytes) -> None:
         """See ``Observer.skipped``."""
 
     def expired(self, part: Part, count: int) -> None:
-        """So many more keys of a map aren't restored, because their time is up."""
+        """This many more keys of a map aren't restored, because their time is up."""
 
     def finished(self, part: Part, copied: int, kept: int) -> None:
         """``kept`` counts the keys that a restore has found with a state."""

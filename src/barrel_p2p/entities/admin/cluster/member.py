@@ -84,19 +84,19 @@ class Member:
             has_maps = True
         return not (has_maps or self._entities.hosts or self._context.name in self._runners())
 
-    async def perform(self, asker: Atom, request: wire.NodeRequest) -> wire.Result:
+    async def perform(self, requester: Atom, request: wire.NodeRequest) -> wire.Result:
         match request:
             case wire.Survey():
                 await self._maps.refresh_file_list()
                 return wire.Result(inventory=self._inventory())
             case wire.Pause():
-                return self._pauses.pause(asker, request)
+                return self._pauses.pause(requester, request)
             case wire.Resume(token):
-                self._pauses.resume(asker, token)
+                self._pauses.resume(requester, token)
                 return wire.Result()
             case wire.ReadTable(name, cursor):
                 entries, cursor = await self._listings.page(
-                    asker, name or "reminders", self._table(name).entries, cursor
+                    requester, name or "reminders", self._table(name).entries, cursor
                 )
                 return wire.Result(entries=entries, cursor=cursor)
             case wire.WriteTable():

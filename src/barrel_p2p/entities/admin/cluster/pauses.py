@@ -72,11 +72,11 @@ class Pauses(PeerListener):
         self._timers.close()
         self._pauses.clear()
 
-    def pause(self, asker: Atom, request: wire.Pause) -> wire.Result:
-        pause = self._pauses.get(asker)
+    def pause(self, requester: Atom, request: wire.Pause) -> wire.Result:
+        pause = self._pauses.get(requester)
         if pause is None or pause.token != request.token:
-            pause = self._begin(asker, request)
-        self._timers.start(asker, LEASE_S, self._give_up, asker)
+            pause = self._begin(requester, request)
+        self._timers.start(requester, LEASE_S, self._give_up, requester)
         runner = self._reminders.runner
         hosts = self._hosts.values()
         new_hosts = [host for host in hosts if host.kind not in pause.kinds]
@@ -89,35 +89,35 @@ class Pauses(PeerListener):
         running = runner.count_running() + sum(len(host.reminders.running()) for host in hosts)
         return wire.Result(count=running, found=has_begun, names=tuple(sorted(pause.runners)))
 
-    def _begin(self, asker: Atom, request: wire.Pause) -> _Pause:
+    def _begin(self, requester: Atom, request: wire.Pause) -> _Pause:
         """Two commands never have one name at a time, so a new pause replaces an earlier one under that name."""
         if request.renews:
             raise Refused(f"{self._context.name} has restarted, or has lost contact with this command")
         for other, pause in self._pauses.items():
-            if other != asker and (pause.is_restore or request.is_restore):
+            if other != requester and (pause.is_restore or request.is_restore):
                 raise Refused(f"{other} runs a {pause.work} in this cluster: try again when it has ended")
-        pause = self._pauses[asker] = _Pause(request.token, request.is_restore, self._runners())
+        pause = self._pauses[requester] = _Pause(request.token, request.is_restore, self._runners())
         if request.is_restore:
             self._reminders.copy.begun.clear()  # A restored reminder is no late retry of its first write.
-        log.info("the reminders of %s wait for a %s of %s", self._context.name, pause.work, asker)
+        log.info("the reminders of %s wait for a %s of %s", self._context.name, pause.work, requester)
         return pause
 
-    def resume(self, asker: Atom, token: int) -> None:
-        if asker in self._pauses and self._pauses[asker].token == token:
-            self._end(asker)
+    def resume(self, requester: Atom, token: int) -> None:
+        if requester in self._pauses and self._pauses[requester].token == token:
+            self._end(requester)
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
         if lost and channel.name in self._pauses:
             self._give_up(channel.name)
 
-    def _give_up(self, asker: Atom) -> None:
+    def _give_up(self, requester: Atom) -> None:
         text = "the reminders of %s no longer wait for the %s of %s, because that command has died or is out of reach"
-        log.warning(text, self._context.name, self._pauses[asker].work, asker)
-        self._end(asker)
+        log.warning(text, self._context.name, self._pauses[requester].work, requester)
+        self._end(requester)
 
-    def _end(self, asker: Atom) -> None:
-        del self._pauses[asker]
-        self._timers.cancel(asker)
+    def _end(self, requester: Atom) -> None:
+        del self._pauses[requester]
+        self._timers.cancel(requester)
         if not self._pauses:
             self._reminders.runner.resume()
             for host in self._hosts.values():
