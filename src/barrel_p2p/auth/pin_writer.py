@@ -18,7 +18,10 @@ log = logging.getLogger("barrel_p2p.keys")
 
 
 class PinWriter:
-    """A new key counts from the moment of ``meet``, so a disk that hangs lets no second key take its name."""
+    """Writes new and changed pins to the disk in a thread.
+
+    A new key counts from the moment of ``meet``, so a disk that hangs lets no second key take its name.
+    """
 
     def __init__(self, trust: TrustStore) -> None:
         self._trust = trust

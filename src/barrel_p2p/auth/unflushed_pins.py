@@ -22,7 +22,10 @@ log = logging.getLogger("barrel_p2p.keys")
 
 
 class UnflushedPins:
-    """``sync`` and ``close`` need no lock. Callers of the other methods hold ``lock``, which guards the pins' files."""
+    """Tracks the pins that are written, but not yet flushed to the disk.
+
+    ``sync`` and ``close`` need no lock. Callers of the other methods hold ``lock``, which guards the pins' files.
+    """
 
     def __init__(self, lock: AbstractContextManager[Any]) -> None:
         self._lock = lock

@@ -43,7 +43,10 @@ _OF_THIS_PROCESS: Final = new_secret()  # made at the import, so that all thread
 
 
 class UserSecret(Struct, frozen=True):
-    """``path`` is None if the secret lasts only for this OS process."""
+    """The secret that the nodes of one user share on one machine.
+
+    ``path`` is None if the secret lasts only for this OS process.
+    """
 
     value: str
     path: Path | None

@@ -39,7 +39,10 @@ Table = tuple[OwnedMap, ReplicaDriver]
 
 
 class FirstCopy(PeerListener, NodeService):
-    """A node that is ready alone has nothing to copy, and stays ready when it meets a cluster later."""
+    """Fetches the services and groups of the cluster for a node that has just joined.
+
+    A node that is ready alone has nothing to copy, and stays ready when it meets a cluster later.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,8 @@
-"""Links a replica that only some nodes have with its other copies. Maps and the program's own CRDTs are such."""
+"""Connects the copies of a replicated state that only some nodes have open, such as a map or a program's own CRDT.
+
+A node with a copy is a *holder*. If all members are holders, the neighbours in the overlay compare their copies.
+Otherwise a holder's neighbours may have no copy, so it is given some other holders as its *partners*.
+"""
 
 from __future__ import annotations
 
@@ -117,7 +121,7 @@ class Sharing:
                     self._record_last_holder(change.name)
 
     def _record_last_holder(self, name: Name) -> None:
-        """A state ends with its last copy. If the others have ended in order, the writes so far weren't in vain."""
+        """If all other holders have closed their copies in order, the writes so far no longer count as unshared."""
         if not (self.holders.of(name) or self.holders.lost(name)):
             self.copies[name].replica.machine.has_unshared_writes = False
 

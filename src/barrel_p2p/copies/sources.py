@@ -23,7 +23,10 @@ from barrel_p2p.term.types import Atom
 
 
 class Sources:
-    """It keeps no state, so each answer follows the present membership."""
+    """Finds the sources of a copy.
+
+    It keeps no state, so each answer follows the present membership.
+    """
 
     def __init__(self, node: Atom, overlay: Overlay, table: MembershipTable, holders: Holders) -> None:
         self._node = node

@@ -1,4 +1,4 @@
-"""What a disk refuses stays pending. It is tried again by a timer, and once more at the stop.
+"""Retries a write that the disk has refused: by a timer, and once more when the node stops.
 
 An attempt that hangs counts as refused until it ends. So each user goes on, or fails with an error that names the disk.
 """

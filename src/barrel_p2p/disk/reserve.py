@@ -26,7 +26,9 @@ PARTS: Final = 8  # A short node lets a log, and a file that deletes, each use o
 
 
 class Reserve:
-    """One for all stores of a node. Any thread may use it.
+    """Disk space that is set aside for the time when the disk is full.
+
+    All stores of a node share it. Any thread may use it.
 
     Attributes:
         is_short: The disk has no room for the reserve.

@@ -38,7 +38,10 @@ _FRAME_HEADER: Final = 24
 
 
 class StoreFiles(Protocol):
-    """The methods block. They raise OSError unless they say otherwise, and a flush that fails marks its file."""
+    """The operations on files that a store needs.
+
+    The methods block. They raise OSError unless they say otherwise, and a flush that fails marks its file.
+    """
 
     path: Path
 

@@ -38,7 +38,10 @@ ROTATED = Atom("rotated")
 
 
 class KeyRotation(PeerListener):
-    """Does nothing over TCP, which has no keys."""
+    """Rotates the key of this node, and follows the rotations of its peers.
+
+    It does nothing over TCP, which has no keys.
+    """
 
     def __init__(self, carrier: Carrier, connections: Connections, runtime: Runtime, signals_in: SignalsIn) -> None:
         self._carrier = None if carrier.keys is None else cast("QuicCarrier", carrier)  # no other carrier has keys

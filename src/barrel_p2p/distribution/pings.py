@@ -20,7 +20,10 @@ NET_KERNEL: Final = Atom("net_kernel")
 
 
 class Pings(PeerListener):
-    """Each method returns whether the peer has answered in time, and dials the peer if necessary."""
+    """Pings other nodes.
+
+    Each method returns whether the peer has answered in time, and dials the peer if necessary.
+    """
 
     def __init__(self, runtime: Runtime, connections: Connections) -> None:
         self._runtime = runtime

@@ -1,4 +1,4 @@
-"""The log level of a peer's arrival and exit."""
+"""Chooses the log level for the lines that say that a peer has arrived or left."""
 
 from __future__ import annotations
 

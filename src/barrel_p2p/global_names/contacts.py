@@ -28,7 +28,10 @@ JOINED: Final = Atom("joined")
 
 
 class Contacts:
-    """Asks once for each time that this node has entered a cluster, and answers the same question of other nodes."""
+    """Asks the contacts of this node whether they have joined.
+
+    It asks once for each time that this node has entered a cluster, and answers the same question of other nodes.
+    """
 
     def __init__(self, context: ServiceContext, membership: Membership, joining: JoiningService) -> None:
         self._context = context

@@ -111,7 +111,9 @@ class Lock(Struct):
 
 
 class Locks:
-    """A lock is a resource and a requester. Several processes may hold it for the same requester.
+    """The locks that are set on this node.
+
+    A lock is a resource and a requester. Several processes may hold it for the same requester.
 
     Attributes:
         lost: The last holder of the lock ``global`` died, so its changes must not be made any more.

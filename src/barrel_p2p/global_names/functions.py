@@ -1,4 +1,4 @@
-"""The resolve functions of the program. Each stays on the node of its process, for as long as that has the name."""
+"""The resolve functions of the program. Each stays on the node of its process while that has the name."""
 
 from __future__ import annotations
 

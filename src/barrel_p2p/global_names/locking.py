@@ -69,7 +69,10 @@ class Cancel(Struct, frozen=True):
 
 
 class Locker:
-    """``lock_is_set(node, tag, lock)`` is called when both lockers have the lock."""
+    """Locks the nodes of our partition for a session, together with the peer's locker.
+
+    ``lock_is_set(node, tag, lock)`` is called when both lockers have the lock.
+    """
 
     def __init__(self, core: Core, lock_is_set: Callable[[Atom, int, LockId], None]) -> None:
         self._core = core

@@ -46,7 +46,10 @@ nodes, all of which this one reaches, is most likely the one with the fault."""
 
 
 class Partitions:
-    """``leave(node)`` takes a node out of all tables."""
+    """Prevents overlapping partitions.
+
+    ``leave(node)`` takes a node out of all tables.
+    """
 
     def __init__(self, core: Core, creation: int, leave: Callable[[Atom], None]) -> None:
         self._core = core

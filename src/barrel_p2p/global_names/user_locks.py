@@ -35,7 +35,10 @@ RETRY: Final = Backoff(0.05, 1.0)  # The longest random pause. OTP's grows to 8 
 
 
 class UserLocks:
-    """Each method acts for the current process."""
+    """Sets and releases the locks of programs.
+
+    Each method acts for the current process.
+    """
 
     def __init__(self, context: ServiceContext, membership: Membership, joining: JoiningService) -> None:
         self._context = context

@@ -1,4 +1,4 @@
-"""The persistent maps that the program has deleted on this node. A backup asks, to tell them from lost ones.
+"""The persistent maps that the program has deleted on this node. A backup must not take them for lost.
 
 ``delete`` removes only one copy. So each note names other nodes that have held the map, and may still have it.
 """
@@ -33,7 +33,10 @@ Notes = dict[str, tuple[str, ...]]
 
 
 class Deletions:
-    """The file is open only while it is used, because that is rare. Without a note, a backup only asks for a flag."""
+    """Remembers which maps the program has deleted on this node.
+
+    The file is open only while it is used, because that is rare. Without a note, a backup only asks for a flag.
+    """
 
     def __init__(self, context: ServiceContext, membership: Membership, holders: Holders) -> None:
         self._context = context

@@ -38,7 +38,10 @@ class _Exchange(Struct, frozen=True):
 
 
 class ErlangCopies:
-    """``replicas`` returns the replica of each open map of this node."""
+    """Polls the Erlang members for their copies of this node's maps.
+
+    ``replicas`` returns the replica of each open map of this node.
+    """
 
     def __init__(
         self,

@@ -102,7 +102,10 @@ class MapOptions(Struct, frozen=True):
 
 
 class MapsService(NodeService):
-    """``is_node_ready`` tells whether the start of the node is over."""
+    """The maps that are open on one node.
+
+    ``is_node_ready`` tells whether the start of the node is over.
+    """
 
     def __init__(
         self,

@@ -1,7 +1,7 @@
-"""Tells a neighbour whose heartbeats are stuck behind other messages from one that is silent.
+"""Finds out whether a neighbour with late heartbeats is really silent, or only has them queued behind other data.
 
-Heartbeats pass other messages where they can. But Erlang nodes send them in line, and over TCP a
-node that waits for a full mailbox reads nothing at all.
+Heartbeats overtake other messages where they can. But Erlang nodes send them in order with all other messages. And over
+TCP, a node that waits for a full mailbox reads nothing at all.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Tells a node that computes from a node that is gone. Neither renews its lease.
+"""Finds out whether a connected node whose lease has expired is gone, or only has a blocked event loop.
 
-The transport answers without the event loop. So it still answers while a handler blocks that loop.
+Neither node renews its lease. But the transport answers pings without the event loop, so a busy node still answers.
 """
 
 from __future__ import annotations

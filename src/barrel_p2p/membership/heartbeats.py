@@ -20,7 +20,10 @@ PACKED: Final = Atom(Feature.PACKED_HEARTBEATS.value)
 
 
 class HeartbeatExchange:
-    """``received(channel, heartbeats)`` gets each message in its plain form, which it must check."""
+    """Sends heartbeats to the neighbours, and receives theirs.
+
+    ``received(channel, heartbeats)`` gets each message in its plain form, which it must check.
+    """
 
     def __init__(
         self,

@@ -46,7 +46,9 @@ class LeaseState(Enum):
 
 
 class OwnLease:
-    """The times are monotonic seconds.
+    """This node's estimate of its own lease at the other members.
+
+    The times are monotonic seconds.
 
     Invariant: ``_confirmed_at <= _beat_at``.
 

@@ -20,7 +20,9 @@ _node_of: Final = attrgetter("node")
 
 
 class OwnedIndex:
-    """Only the methods may change the attributes.
+    """The index of an ``OwnedMap``.
+
+    Only the methods may change the attributes.
 
     Attributes:
         of_node: All entries, by node and index.

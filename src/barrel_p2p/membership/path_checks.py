@@ -45,7 +45,10 @@ class _Reading(Struct, frozen=True):
 
 
 class PathChecks:
-    """``report(peer, answers)`` gets the result of each check, and hears when a silent path answers again."""
+    """Pings the peers that somebody waits for.
+
+    ``report(peer, answers)`` gets the result of each check, and hears when a silent path answers again.
+    """
 
     def __init__(self, context: ServiceContext, report: Callable[[Atom, bool], None]) -> None:
         self._context = context

@@ -1,4 +1,8 @@
-"""Pulls the copy of any node, by the way that its record allows."""
+"""Fetches another node's copy of a replicated state, and merges it. That is a *pull*.
+
+A pull takes the direct path, or goes through a relay if that path is silent. It follows the node's membership record,
+and so fails as soon as waiting is useless.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +69,7 @@ async def _pull(membership: Membership, replica: ReplicaDriver, node: Atom, chan
 
 
 def _relay_to(membership: Membership, node: Atom) -> Atom | None:
-    """A node whose heartbeats are late is sick itself, so a relay would only hold up the next pulls."""
+    """Choose a relay, if one can help. Late heartbeats point to the node itself, and not to its path."""
     peer = membership.table[node]
     if not peer.is_alive or peer.runs_erlang or peer.dial_failure == "refuses" or membership.is_late(node):
         return None

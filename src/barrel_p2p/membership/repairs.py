@@ -1,4 +1,8 @@
-"""Finds neighbours among the living nodes when the overlay's own partial views are too slow for the leases."""
+"""Adds neighbours from the table of living nodes, when the overlay would repair itself too slowly.
+
+Heartbeats travel through the overlay. HyParView replaces a failed neighbour from its small passive view, and the leases
+of healthy nodes could end before it has found one.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,10 @@ from barrel_p2p.term.types import Atom
 
 
 class OverlayRepairs:
-    """``is_at_risk(node)`` tells whether half of the lease of a node has passed."""
+    """Asks the overlay for links to chosen members.
+
+    ``is_at_risk(node)`` tells whether half of the lease of a node has passed.
+    """
 
     def __init__(
         self, overlay: Overlay, table: MembershipTable, is_at_risk: Callable[[Atom], bool], rng: Random
@@ -23,7 +30,7 @@ class OverlayRepairs:
         self._rng = rng
 
     def bypass(self, *, may_dial: bool) -> None:
-        """Heartbeats of a member may have come through a neighbour that is silent now. Get them directly.
+        """Link to a member whose heartbeats are late. They may have come through a neighbour that is silent now.
 
         In a young cluster one node can be the only neighbour of all others. Its loss must not end their leases.
         A member with a full view drops a neighbour for this node, so heartbeats first get time to take a longer way.

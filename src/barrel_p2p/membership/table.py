@@ -10,7 +10,10 @@ from barrel_p2p.term.types import Atom
 
 
 class MembershipTable:
-    """``table[node]`` is the record of any node, also of an unknown one. ``own`` is the record of this node."""
+    """The record of each node.
+
+    ``table[node]`` is the record of any node, also of an unknown one. ``own`` is the record of this node.
+    """
 
     def __init__(self, own: Peer) -> None:
         self._name = own.name

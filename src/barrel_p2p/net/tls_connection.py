@@ -34,7 +34,7 @@ _FAULTS: Final = {
 
 
 class TlsConnection(TcpConnection):
-    """Made by ``TcpTransport``.
+    """A ``Connection`` over TCP with TLS. ``TcpTransport`` makes it.
 
     Args:
         server_name: The name that the certificate of a dialled peer must have. None if the peer has dialled.

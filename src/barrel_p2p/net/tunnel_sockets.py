@@ -1,6 +1,6 @@
 """The TCP sockets at the ends of tunnels.
 
-asyncio's transports can't serve here. They stop reading at their first failed write, which loses a server's last words.
+asyncio's transports can't serve here. They stop reading at their first failed write, which loses a server's last bytes.
 The loop's ``sock_recv`` registers its socket anew for each wait, and takes a further turn.
 """
 

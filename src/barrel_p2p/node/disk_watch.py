@@ -11,7 +11,10 @@ log = logging.getLogger("barrel_p2p.disk")
 
 
 class DiskWatch(NodeService):
-    """The directory of a client isn't watched. It is temporary, so the system may clean it."""
+    """Makes a node unready while its files are gone.
+
+    The directory of a client isn't watched. It is temporary, so the system may clean it.
+    """
 
     def __init__(self, context: ServiceContext) -> None:
         self._context = context

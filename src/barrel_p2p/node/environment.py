@@ -18,7 +18,7 @@ from barrel_p2p.term.types import Atom, Reference
 
 
 class LocalEnvironment:
-    """Follows the protocol ``Environment``."""
+    """The ``Environment`` of a real node."""
 
     rng = random.SystemRandom()
     wall_ms = staticmethod(wall_ms)

@@ -41,7 +41,10 @@ def has_given_up(linked: object) -> bool:
 
 
 class AppFailures(NodeService):
-    """``notify(node)`` hears once of each incarnation of another member whose app has failed."""
+    """Spreads the news that the app of a member has failed.
+
+    ``notify(node)`` hears once of each incarnation of another member whose app has failed.
+    """
 
     def __init__(
         self, context: ServiceContext, overlay: Overlay, membership: Membership, notify: Callable[[Atom], None]

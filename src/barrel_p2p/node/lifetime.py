@@ -1,4 +1,4 @@
-"""The start and the stops of a node take turns, whichever tasks call them."""
+"""Runs the start and the stops of a node one at a time, even if several tasks call them concurrently."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from barrel_p2p.support.blocks import asynccontextmanager
 
 
 class Lifetime:
-    """One run of a node, from the beginning of its start to the end of its stop.
+    """One incarnation of a node, from the beginning of its start to the end of its stop.
 
     Each start makes a new one, because it may run in another event loop.
 

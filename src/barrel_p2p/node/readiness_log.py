@@ -16,7 +16,10 @@ INTERVAL: Final = Backoff(30.0, 600.0)  # An ordinary start ends before the firs
 
 
 class ReadinessLog(NodeService):
-    """``reasons`` returns what keeps the node from being ready. A ready node has no timer."""
+    """Logs why a node stays unready.
+
+    ``reasons`` returns what keeps the node from being ready. A ready node has no timer.
+    """
 
     def __init__(self, context: ServiceContext, reasons: Callable[[], list[str]]) -> None:
         self._context = context

@@ -39,7 +39,10 @@ _Counts = dict[tuple[i.Instrument, Values], float]  # by instrument and directio
 
 
 class Readings(PeerListener, NodeService):
-    """Made when all parts of the node are there."""
+    """The sources of a node's metrics.
+
+    It is made when all parts of the node are there.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""Fits the text of an error to an operator, who reads one line and can't change the program."""
+"""Shortens the text of an error to one line for an operator. Advice that only a programmer can follow is removed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The neighbours of a node."""
+"""The overlay as a service of a node: it runs HyParView, which chooses the node's neighbours."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``node.pools``."""
+"""``node.pools``: the public API of pools."""
 
 from __future__ import annotations
 

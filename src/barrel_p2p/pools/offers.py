@@ -56,7 +56,9 @@ class _Reservation(Struct):
 
 
 class Offers(Reservations):
-    """The node isn't ready while it has reservations. So a rolling update waits for its servers.
+    """Offers the pooled servers of this node to other nodes.
+
+    The node isn't ready while it has reservations. So a rolling update waits for its servers.
 
     Attributes:
         on_unready: Functions that are called after each new reservation.

@@ -52,7 +52,10 @@ class _Slow(Struct):
 
 
 class OpenCalls:
-    """A caller reports each attempt with ``begin`` and ``end``."""
+    """The calls of this node to pools that have no answer yet.
+
+    A caller reports each attempt with ``begin`` and ``end``.
+    """
 
     def __init__(self, context: ServiceContext, membership: Membership, wire: Wire) -> None:
         self._context = context

@@ -1,4 +1,4 @@
-"""Decides whether a request that has brought no value goes to another instance, and words the error if it doesn't."""
+"""Decides whether a request that has failed is retried on another instance. If not, builds the caller's error."""
 
 from __future__ import annotations
 

@@ -55,7 +55,10 @@ class SecondAttempt(Struct):
 
 
 class SecondAttempts:
-    """``make_call`` goes on with a call as a retry."""
+    """The second attempts of this node's calls.
+
+    ``make_call`` goes on with a call as a retry.
+    """
 
     def __init__(
         self, open_calls: OpenCalls, make_call: Callable[[NamedCall, Retry], Coroutine[Any, Any, Any]]

@@ -1,4 +1,8 @@
-"""The calls that have arrived at this node. The monitor of a call exists until the call is answered or given up."""
+"""Finds the calls of other nodes that are still unanswered here, so that a stopping node can finish them.
+
+No table lists these calls. Instead, each caller monitors its server until it has the answer or gives up, so the open
+calls are found among the monitors.
+"""
 
 from __future__ import annotations
 

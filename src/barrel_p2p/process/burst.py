@@ -1,4 +1,8 @@
-"""The messages that got into a mailbox past its bound, because its process had not had its turn yet."""
+"""Tracks the messages that a full mailbox has accepted beyond its bound.
+
+A sender can fill a mailbox before the receiving process has had a chance to run. Such a *burst* is let in, and its
+messages can be removed again if the process doesn't take them.
+"""
 
 from __future__ import annotations
 

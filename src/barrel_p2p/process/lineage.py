@@ -1,4 +1,7 @@
-"""Tells whether two processes are runs of the same supervised child."""
+"""Tells whether a process is the restart of an earlier one: whether both are the same child of a supervisor.
+
+A child's *lineage* is its place in the supervision tree. It is recognized even if the supervisors were restarted too.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the readers of all watches of a node share."""
+"""The state that all readers of watches on one node share, such as their time slice of the event loop."""
 
 from __future__ import annotations
 
@@ -15,10 +15,12 @@ ITEMS: Final = 100  # of one reader in a turn: about a millisecond, if it decode
 
 
 class WatchReaders:
-    """The readers have one time slice in each turn of the event loop, however many they are.
+    """Schedules the readers of watches.
+
+    The readers have one time slice in each turn of the event loop, however many they are.
 
     Attributes:
-        time_slice: It isn't that of the node. Readers wait until it has time left, so one busy loop would starve them.
+        time_slice: Readers wait until it has time left. If it were the node's own, one busy loop would starve them.
         waiting: The tasks that wait for a change, each with the event that will wake it.
     """
 

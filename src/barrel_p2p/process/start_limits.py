@@ -1,4 +1,8 @@
-"""A stop never kills a supervisor, which must end its children in order. So it limits the starts that block one."""
+"""Timeouts for the starts of supervised children, which apply only while the node stops.
+
+A node that stops never kills a supervisor, because the supervisor must end its children in order. But a supervisor is
+blocked while a child starts. Without these timeouts, a child whose start hangs would block the stop.
+"""
 
 from __future__ import annotations
 

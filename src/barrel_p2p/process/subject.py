@@ -9,7 +9,10 @@ BLOCKING_ADVICE: Final = "run a model or blocking I/O by `asyncio.to_thread`, an
 
 
 class Subject(ABC):
-    """``str`` gives the kind and the key."""
+    """The entity that a process belongs to.
+
+    ``str`` gives the kind and the key.
+    """
 
     __slots__ = ()
 

@@ -38,7 +38,10 @@ ACKS_AT_ONCE: Final = 100  # fit the lowest ``max_message``
 
 
 class Receiver(Driver):
-    """``outdated(publisher, version)`` gives our interest to a publisher that lacks it."""
+    """The receiving side of publish/subscribe.
+
+    ``outdated(publisher, version)`` gives our interest to a publisher that lacks it.
+    """
 
     def __init__(
         self, context: ServiceContext, subscribers: Subscribers, outdated: Callable[[Atom, int], None]

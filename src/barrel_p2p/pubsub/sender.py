@@ -41,7 +41,9 @@ def epoch_ms(context: ServiceContext) -> int:
 
 
 class Sender(Driver):
-    """A message after a pause leaves at once. Later ones are collected until a turn of the event loop brings none.
+    """Sends the messages that this node publishes.
+
+    A message after a pause leaves at once. Later ones are collected until a turn of the event loop brings none.
 
     A frame costs as much as a hundred small messages, so a steady publisher should fill it.
 

@@ -17,7 +17,10 @@ from barrel_p2p.term.types import Atom
 
 
 class TopicsDriver(Driver):
-    """``changed`` gets the events for the ``SendWindow``."""
+    """Drives ``KnownTopics``.
+
+    ``changed`` gets the events for the ``SendWindow``.
+    """
 
     def __init__(
         self, context: ServiceContext, overlay: Overlay, interests: Interests, changed: Callable[[Any], None]

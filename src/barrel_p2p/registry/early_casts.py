@@ -17,7 +17,9 @@ from barrel_p2p.term.types import Pid
 
 
 class EarlyCasts:
-    """The casts leave as soon as this node hears of an instance in any way. So no later cast or call passes them.
+    """The casts that wait for an instance of their service.
+
+    The casts leave as soon as this node hears of an instance in any way. So no later cast or call passes them.
 
     A cast with ``where`` waits for an instance that has its items. Other instances don't prolong that wait.
     """

@@ -1,4 +1,7 @@
-"""What the registry needs of the pools, whose servers are offered only when they can serve."""
+"""The interface through which the registry asks the pools about names that are reserved, but not yet offered.
+
+A pooled server is offered to other nodes only when it can serve. Until then, the names that it registers are reserved.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from barrel_p2p.term.types import Pid
 
 
 class Reservations:
-    """The services of the servers that aren't offered yet. This class has none: see ``pools/offers.py``."""
+    """The services of the servers that aren't offered yet. This base class is empty, see ``pools/offers.py``."""
 
     def add_name(self, name: Any, pid: Pid, meta: Meta) -> bool:
         """Return whether ``pid`` is such a server, which then has the name. Raises as ``Registry.register``."""

@@ -11,7 +11,9 @@ MAX_PERIODS: Final = 32  # Beyond that, the oldest two count as one, which can o
 
 
 class Downtime:
-    """A period ends when ``forget_before`` has passed it.
+    """The periods in which a copy was closed.
+
+    A period ends when ``forget_before`` has passed it.
 
     Attributes:
         periods: The end and the length of each period, in Unix milliseconds. The oldest comes first.

@@ -65,7 +65,10 @@ class _Delta(Struct, eq=False):
 
 
 class Joiner:
-    """``broadcast`` gets each delta when it leaves."""
+    """Joins the deltas of several writes into one broadcast.
+
+    ``broadcast`` gets each delta when it leaves.
+    """
 
     def __init__(self, pacer: Pacer, broadcast: Broadcast) -> None:
         self._pacer = pacer

@@ -1,4 +1,4 @@
-"""A map as a peer sees it that needs no tombstones."""
+"""A view of a replicated map without its tombstones, for comparing it with a peer that doesn't need them."""
 
 from __future__ import annotations
 

@@ -53,7 +53,9 @@ Row = tuple[Atom, Span, int]  # a writer with its span, which may be ``NOTHING``
 
 
 class VersionVector:
-    """``margin`` is the difference of stamps by which two incarnations of a node may overlap.
+    """What a copy has seen of each writer.
+
+    ``margin`` is the difference of stamps by which two incarnations of a node may overlap.
 
     A row ends with ``discard``, or when ``MAX_WRITERS`` is reached. Until then its writer is in one of three places.
 

@@ -1,4 +1,8 @@
-"""Relates batches to the calls whose items they have, so that load, busy time and crashes count once."""
+"""Links each call to the batches that contain its items.
+
+One batch of a ``@batched`` function works for many calls. With these links, the server counts the batch as busy instead
+of each call that waits for it, and logs the exception of a batch once instead of once per call.
+"""
 
 from __future__ import annotations
 

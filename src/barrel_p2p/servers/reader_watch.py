@@ -1,4 +1,4 @@
-"""Tells a reader that has left its stream from one that is slow.
+"""Finds out whether the reader of a streamed reply has abandoned it, or is only slow.
 
 A reference cycle can keep a stream that nobody reads, as the traceback of a cancelled web handler does. A pause proves
 nothing, so the evidence is the task that asked for the last item. The reader is slow for as long as that task lives.

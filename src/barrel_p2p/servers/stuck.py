@@ -1,4 +1,8 @@
-"""Finds stuck handlers. An entity's handler is suspect from its start, and a pool's once its caller has left."""
+"""Warns of handlers that run for too long.
+
+The time of an entity's handler counts from its start. That of a pool's handler counts only from the moment when its
+caller has stopped waiting, because a long call is fine while somebody wants its result.
+"""
 
 from __future__ import annotations
 
@@ -29,9 +33,9 @@ H = TypeVar("H")
 
 
 class StuckWatch(Generic[H]):
-    """Warns once of each handler that has been suspect for ``limit_s``. One timer runs while any may become stuck.
+    """Warns once of each handler that has run for ``limit_s``. One timer runs while any may become stuck.
 
-    ``running()`` yields the handlers with the times since which they are suspect, oldest first. The owner calls
+    ``running()`` yields the handlers with the times from which their run counts, oldest first. The owner calls
     ``start`` when a handler begins, unless the watch ``is_on``.
     """
 
@@ -58,7 +62,7 @@ class StuckWatch(Generic[H]):
         self._timers.close()
 
     def stuck(self) -> Iterator[tuple[H, float]]:
-        """The stuck handlers with the seconds for which they have been suspect, oldest first."""
+        """The stuck handlers with the seconds that count against ``limit_s``, oldest first."""
         now = self._now()
         for handler, since in self._running():
             if now - since < self._limit_s:

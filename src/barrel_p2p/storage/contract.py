@@ -1,4 +1,7 @@
-"""What entities need of a store. This contract alone gives a key one history, whatever leases and clocks do."""
+"""The interface that entities need of a store.
+
+Its rules alone ensure that each key has a single history of states. That doesn't depend on leases or clocks.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Shortens names and texts for people. Each cut has a mark, and two names never become one."""
+"""Truncates names and texts for display, with an ellipsis. A checksum keeps truncated names distinct."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tells the ``sys.exit`` of a signal handler from that of the code which the signal has interrupted."""
+"""Distinguishes a ``sys.exit`` in a signal handler from one in the code that the signal has interrupted."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Encodes values that wouldn't arrive whole, where a refusal would lose more, and no caller could be told of it.
+"""Encodes values even if they wouldn't arrive unchanged.
+
+Normally the sender of such a value gets an error. But in two cases no caller could get it, and a refusal would lose
+more than the encoding does:
 
 - A node passes on what it holds, such as the values of a map. They may come from Erlang or from stored data, and a
   class's code may have accepted them only at an earlier time.

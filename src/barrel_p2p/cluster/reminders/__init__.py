@@ -1,1 +1,1 @@
-"""Messages at a time, which survive the death of any node."""
+"""Reminders: messages that are delivered at a given time, even if any node dies before then."""

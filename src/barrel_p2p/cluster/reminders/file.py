@@ -45,7 +45,9 @@ class _Staged(Struct, frozen=True):
 
 
 class ReminderFile(MapFile):
-    """``commit`` puts an entry of ``write`` into the map.
+    """The file of the reminders.
+
+    ``commit`` puts an entry of ``write`` into the map.
 
     Attributes:
         members: The nodes that the file has named when it was loaded. None if it doesn't tell.

@@ -27,7 +27,10 @@ MAX_PENDING: Final = 100  # requests of one client; a longer queue at the member
 
 
 class Relay:
-    """Both sides. ``store`` writes a value here, or removes the key for None. Its result goes to the client."""
+    """Sends a client's writes to a member, and on a member, performs such writes.
+
+    ``store`` writes a value here, or removes the key for None. Its result goes to the client.
+    """
 
     def __init__(
         self, context: ServiceContext, membership: Membership, store: Callable[[Any, Any], Awaitable[bool]]

@@ -30,7 +30,10 @@ FIELD_SIZES: Final = {"minute": 60, "hour": 24, "day": 31, "month": 12, "weekday
 
 
 class Timetable(ABC):
-    """``str`` describes it to an operator."""
+    """The times at which one schedule runs.
+
+    ``str`` describes it to an operator.
+    """
 
     zone: tzinfo = UTC
 

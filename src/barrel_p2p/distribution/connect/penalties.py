@@ -26,7 +26,10 @@ class _Record(Struct):
 
 
 class Penalties:
-    """``now`` is in monotonic seconds. When the table is full, it forgets the peer with the oldest offence."""
+    """The delay of each peer that has broken the protocol.
+
+    ``now`` is in monotonic seconds. When the table is full, it forgets the peer with the oldest offence.
+    """
 
     def __init__(self) -> None:
         # An entry stays until the peer returns after ``CLEAN_AFTER``, or ``MAX_PEERS`` others have followed.

@@ -39,7 +39,7 @@ def is_backup_of(kind: str, head: bytes) -> bool:
 
 
 class Writer:
-    """Raises OSError."""
+    """Writes the backup of one kind to a file. Raises OSError."""
 
     def __init__(self, file: IO[bytes], kind: str) -> None:
         self._file = file
@@ -62,7 +62,9 @@ class Writer:
 
 
 class Reader:
-    """Checks the whole file at once. Raises OSError, or ConfigError if the file is no backup of this kind.
+    """Reads the backup of one kind from a file.
+
+    It checks the whole file at once. Raises OSError, or ConfigError if the file is no backup of this kind.
 
     Attributes:
         reminders: Those that are in no record, by the key of their entity.

@@ -40,7 +40,7 @@ _ERRORS: Final[dict[str, Callable[[str], BarrelError]]] = {
 
 
 class Exchange(PeerListener):
-    """Both ends of the requests.
+    """Sends an operator's requests to other nodes, and answers those of other nodes.
 
     Args:
         check: Raises ``Refused`` if a peer may not make a request.

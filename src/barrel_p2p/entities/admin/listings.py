@@ -16,7 +16,10 @@ Item = TypeVar("Item")
 
 
 class Listings(Generic[Item]):
-    """``size`` returns the bytes of an item. A page is full at ``page_bytes``, by default ``PAGE_BYTES``."""
+    """The open listings of one node.
+
+    ``size`` returns the bytes of an item. A page is full at ``page_bytes``, by default ``PAGE_BYTES``.
+    """
 
     def __init__(self, rng: Random, size: Callable[[Item], int], page_bytes: int | None = None) -> None:
         self._page_bytes = page_bytes

@@ -37,7 +37,10 @@ POLL_INTERVAL_S: Final = 0.1
 
 
 class StateAdmin(NodeService):
-    """Every node can ask. A host answers its own program, and the nodes in its ``admin_nodes``."""
+    """Performs an operator's requests about saved states.
+
+    Every node can ask. A host answers its own program, and the nodes in its ``admin_nodes``.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,4 @@
-"""Tells keys which replies they may forget, as the acknowledgements of RIFL do (Lee and others, SOSP 2015).
+"""Tells entities which stored replies they may forget, as the acknowledgements of RIFL do (Lee and others, SOSP 2015).
 
 The next call to a key carries its waiting tickets. The remaining tickets go to the key's host, in one message for many
 keys. The host changes the record itself. So an acknowledgement starts no entity, and waits in no mailbox.

@@ -1,4 +1,7 @@
-"""One run of an atomic method or of ``handle_reminder``. Either may run again. A reminder then repeats its calls."""
+"""The state of one *run*: one execution of an atomic method or of ``handle_reminder``.
+
+The same work may run again, for example after a crash. A reminder then repeats the calls that it has made.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tells whether a method that has refused has left the attributes of its entity alone."""
+"""Detects whether an atomic method has modified the attributes of its entity before it raised ``Refused``."""
 
 from __future__ import annotations
 

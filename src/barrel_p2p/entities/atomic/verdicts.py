@@ -1,4 +1,4 @@
-"""Decides what follows a failed attempt of an atomic call, and words the error that its program gets."""
+"""Decides whether to retry a failed attempt of an atomic call. If not, builds the error that the program gets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the machine of a host is told, and what it orders."""
+"""The events and actions of the state machine ``Host``."""
 
 from __future__ import annotations
 

@@ -33,7 +33,9 @@ MAX_ID: Final = 64  # characters
 
 
 class Initialization(NodeService):
-    """A cluster that begins by itself and never runs ``init`` has neither the note nor the service.
+    """Spreads the news that the cluster is initialized.
+
+    A cluster that begins by itself and never runs ``init`` has neither the note nor the service.
 
     Attributes:
         changed: Called when this node's id has changed, or the nodes that have another one.

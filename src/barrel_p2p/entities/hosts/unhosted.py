@@ -30,7 +30,10 @@ FOLDER: Final = "entities"
 
 
 class Absence(Struct):
-    """``file`` is the kind's file on this node's disk, if it has one."""
+    """A kind that has no living host.
+
+    ``file`` is the kind's file on this node's disk, if it has one.
+    """
 
     kind: str
     since: float
@@ -45,7 +48,10 @@ class Absence(Struct):
 
 
 class UnhostedKinds:
-    """It has no timer while each kind has a host."""
+    """Watches for kinds without a host.
+
+    It has no timer while each kind has a host.
+    """
 
     def __init__(self, context: ServiceContext, known: KnownKinds, has_host: Callable[[str], bool]) -> None:
         self._context = context

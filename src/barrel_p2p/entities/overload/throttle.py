@@ -72,7 +72,9 @@ class Outcome(Enum):
 
 
 class Throttle:
-    """A call must ``leave`` if it has used ``join`` or ``occupy``. Ask ``take`` whenever a permit may be free.
+    """Limits the calls in flight to one target.
+
+    A call must ``leave`` if it has used ``join`` or ``occupy``. Ask ``take`` whenever a permit may be free.
 
     Attributes:
         in_flight: The calls that hold a permit. Only the throttle changes it.

@@ -42,7 +42,9 @@ _NONE: Final[Mapping[Any, Any]] = {}
 
 
 class Reminder(Struct, frozen=True, array_like=True, gc=False):
-    """``payload`` is a stored term, or empty.
+    """A reminder as it is stored in the record of its key.
+
+    ``payload`` is a stored term, or empty.
 
     ``nonce`` tells reminders with one name and time apart. A stored reminder may lack it. Its bits are
     inverted if the reminder has come from the former row of its key, from which its idempotency keys derive.
@@ -238,7 +240,9 @@ class Origin(IntEnum):
 
 
 class Record(Struct, frozen=True, array_like=True, gc=False):
-    """``key`` is the stored term of a key that its row would give back with other types. Reminders wake that key.
+    """The stored record of one key.
+
+    ``key`` is the stored term of a key that its row would give back with other types. Reminders wake that key.
 
     Most records leave out ``holds``, ``origin`` and ``chains``.
     """

@@ -37,7 +37,9 @@ class StateType(Struct, frozen=True):
 
 
 class StateCodec(Struct, gc=False):
-    """Each state inherits the unknown fields of the one before, if both are objects of one class.
+    """Encodes and decodes the saved states of an entity.
+
+    Each state inherits the unknown fields of the one before, if both are objects of one class.
 
     So an old version of a program erases nothing even if it saves a new object, such as the result of ``replace``.
     Each live key has a codec, which is in no reference cycle, so the garbage collector is spared it.

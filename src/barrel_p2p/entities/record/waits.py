@@ -1,4 +1,8 @@
-"""The one way in which a key waits for its store. Its callers get the reason, instead of a bare timeout."""
+"""Tracks the keys that are waiting for their store, so that their callers learn why.
+
+Each such wait is a ``with`` block from ``StoreWaits.watch``. If it lasts, its reason is reported regularly. A call that
+times out can then name that reason.
+"""
 
 from __future__ import annotations
 

@@ -33,7 +33,10 @@ BEHIND_STARTS: Final = 1  # This bit of a ping's number says that its calls need
 
 
 class Probes:
-    """Each method returns whether the calls that were sent before it have left the queues of their target."""
+    """Sends the probes of this node.
+
+    Each method returns whether the calls that were sent before it have left the queues of their target.
+    """
 
     def __init__(self, context: ServiceContext, send: Callable[[str, Atom, Any], None]) -> None:
         self._context = context

@@ -51,7 +51,9 @@ class _Request(Struct, frozen=True):
 
 
 class Requests(PeerListener):
-    """``serve(request)`` returns the reply to a peer, or a coroutine for it. The reply None stands for a failure.
+    """Sends requests to the service of global names on other members, and answers theirs.
+
+    ``serve(request)`` returns the reply to a peer, or a coroutine for it. The reply None stands for a failure.
 
     The messages go to the name of ``feature``, and an Erlang node fails each request.
     """

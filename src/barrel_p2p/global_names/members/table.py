@@ -38,7 +38,10 @@ def digest(name: Any) -> bytes:
 
 
 class NameTable:
-    """``changed`` gets the entries that have come or gone."""
+    """The replicated table of the members' global names.
+
+    ``changed`` gets the entries that have come or gone.
+    """
 
     def __init__(self, node: Atom, membership: Membership, changed: Callable[[Sequence[EntryChanged]], None]) -> None:
         self._node = node

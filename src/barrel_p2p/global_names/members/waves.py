@@ -61,7 +61,9 @@ class Wave(Struct, frozen=True):
 
 
 class Waves:
-    """``answer(question)`` returns the answer of this node. It may be asked the same question twice.
+    """Sends the waves of this node, and passes on those of other nodes.
+
+    ``answer(question)`` returns the answer of this node. It may be asked the same question twice.
 
     Attributes:
         missed: The nodes that the latest wave of this node has missed, for the text of an error.

@@ -1,4 +1,4 @@
-"""Holds a lock, a global name or a leadership back until its node belongs to a cluster.
+"""Makes requests for a lock, a global name or a leadership wait until the node belongs to a cluster.
 
 Without this, a node that only fails to join would grant itself whatever its cluster has granted to another node.
 """
@@ -16,7 +16,10 @@ NO_EXCLUSION: Final = "nothing would keep others from the same lock, name or lea
 
 
 class Attachment:
-    """It keeps no state, so each answer follows ``status``."""
+    """Tells whether this node belongs to a cluster, and waits for that.
+
+    It keeps no state, so each answer follows ``status``.
+    """
 
     def __init__(self, context: ServiceContext, status: JoinStatus) -> None:
         self._context = context

@@ -52,7 +52,9 @@ class _Kept(Struct, frozen=True):
 
 
 class EarlyMessages(NodeService):
-    """The messages leave in their order when their destination is released. Those that wait for ``KEEP_S`` are dropped.
+    """The messages that wait until their receivers are known.
+
+    The messages leave in their order when their destination is released. Those that wait for ``KEEP_S`` are dropped.
 
     Attributes:
         gate: Closed while the node joins, and the messages take a quarter of ``send_hard_limit``. At half of that

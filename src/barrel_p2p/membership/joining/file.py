@@ -35,7 +35,10 @@ class Remembered(Struct, frozen=True):
 
 
 class MembersFile:
-    """The file is open only while it is read or written, because that is rare."""
+    """The file in which a seed remembers its former members.
+
+    The file is open only while it is read or written, because that is rare.
+    """
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk

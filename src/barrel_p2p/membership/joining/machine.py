@@ -1,4 +1,4 @@
-"""A node that starts looks for all its contacts, until each one that answers is in its own cluster.
+"""Joins a cluster: a node that starts dials its contacts, until all that answer are in the same cluster as the node.
 
 The overlay joins through one contact. If all nodes start together, pairs find each other, and several clusters form.
 So this machine dials each contact that has no lease here. A contact that answers and still has no lease is in another

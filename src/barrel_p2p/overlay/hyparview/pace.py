@@ -12,7 +12,9 @@ WILD_CHURN: Final = 10  # more changes in a window make it the shortest
 
 
 class Pace:
-    """Shuffles come faster while members come and go, as in the Erlang library.
+    """Chooses the interval between two shuffles.
+
+    Shuffles come faster while members come and go, as in the Erlang library.
 
     Changes are counted over windows of ``churn_window_ms``.
     """

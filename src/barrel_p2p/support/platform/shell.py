@@ -1,4 +1,4 @@
-"""The words of a shell: those that people pass to a command, and those that they paste from an error."""
+"""Shell syntax: quotes the commands that people copy from an error, and interprets the arguments that they pass."""
 
 from __future__ import annotations
 

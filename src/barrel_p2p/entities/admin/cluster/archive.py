@@ -91,7 +91,10 @@ def add_entries(member: IO[bytes], entries: Iterable[Entry]) -> None:
 
 
 class Archive:
-    """Raises OSError, or ConfigError if the file is no whole backup of a cluster."""
+    """Reads the backup of a cluster.
+
+    Raises OSError, or ConfigError if the file is no whole backup of a cluster.
+    """
 
     def __init__(self, file: IO[bytes], name: str) -> None:
         self._name = name

@@ -1,4 +1,8 @@
-"""What a backup of a cluster would lack. Unknown is not empty, so no gap may cost an earlier backup its data."""
+"""Checks whether a backup of a cluster would be incomplete.
+
+Data that no living node offers may still exist, for example on a host that is down. So an incomplete backup is an
+error, and never replaces an earlier backup file.
+"""
 
 from __future__ import annotations
 

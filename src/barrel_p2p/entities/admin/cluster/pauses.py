@@ -45,7 +45,9 @@ class _Pause(Struct):
 
 
 class Pauses(PeerListener):
-    """Several backups can run at a time, but a restore runs alone.
+    """The pauses that commands have asked of this node.
+
+    Several backups can run at a time, but a restore runs alone.
 
     Args:
         runners: Returns the nodes that may run reminders now.

@@ -1,4 +1,7 @@
-"""Finds out what a cluster has, and on which nodes. Unknown is not empty, so each living member has to answer."""
+"""Finds out which kinds and maps a cluster has, and on which nodes.
+
+Each living member has to answer, because a member that is silent may have data that no other node knows of.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Who has agreed: the hosts that vote, as a fact on the disks of a majority."""
+"""The roster: the set of hosts whose majority counts. It is stored on their disks, and changed by Paxos."""

@@ -1,4 +1,4 @@
-"""What the machine of a roster is told, and what it orders."""
+"""The events and actions of the roster's state machine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Which step a voter proposes next. Safety needs only ``_groups_to_fill`` and its use. The rest is availability."""
+"""Chooses the next change of the roster that a voter proposes.
+
+Safety needs only ``_groups_to_fill`` and its use. All other rules serve availability.
+"""
 
 from __future__ import annotations
 
