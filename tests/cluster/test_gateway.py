@@ -97,7 +97,7 @@ class Site:
         environ |= {"NAME": name, "BARREL_ZONE": machine, "BARREL_DISCOVERY_DIR": f"discovery-{machine}"}
         log = self.directory / f"{name}-{len(list(self.directory.glob('*.log')))}.log"
         words = (*self._machines[machine].inside, *words)
-        program = Command(name, words, log=log, patience=LIMIT, cwd=self.directory, env=self._environ | environ)
+        program = Command(name, words, log=log, timeout=LIMIT, cwd=self.directory, env=self._environ | environ)
         self.programs[name] = self._stack.enter_context(program)
         return program
 

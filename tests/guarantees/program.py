@@ -500,7 +500,7 @@ def count_topic(node: Node) -> None:
 
 def knows_subscribers(node: Node, names: list[str]) -> bool:
     known = service_of(node, PubSubService)._interests.all()
-    return set(names) <= {each.interest.run[0] for each in known if each.present and each.interest.keys}
+    return set(names) <= {each.interest.incarnation[0] for each in known if each.present and each.interest.keys}
 
 
 async def publish_numbers(node: Node, count: int, size: int) -> None:

@@ -26,7 +26,7 @@ async def test_small_files_get_what_a_full_disk_has_refused(world, end):
     other = await world.start("other", contact_nodes=[seed.name])
     await other.run(other.node.wait_ready)
     await other.run(other.node.reminders.remind_after, "invoice 17", 3600)
-    await seed.run(known(seed).note, "cart", [other.name])
+    await seed.run(known(seed).add_hosts, "cart", [other.name])
     await asyncio.sleep(5)
     seed.disk.full = False
     if end == "stops at once":
