@@ -1,7 +1,7 @@
-"""How a copy delivers its writes before it ends.
+"""Delivers the writes of a copy to another node before the copy is closed.
 
-A write is *unconfirmed* until its copy has once been equal to another one. Only such writes can end with the copy. One
-holder is enough for them, because that holder passes them on. Without a holder that is known, any neighbour may be one.
+A write is *unconfirmed* until its copy has once been equal to another one. Only such writes could be lost with it. One
+holder is enough for them, because that holder passes them on. If no holder is known, any neighbour may be one.
 
 Invariant: a hand-over ends either with another copy that has, or may have, the writes, or with the reason why not. It
 gives no reason if the writes stay in a member's file, or on a member that is all of its cluster.

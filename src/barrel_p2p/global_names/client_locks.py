@@ -1,10 +1,10 @@
 """Sets the locks of a client on the members that arrive while it holds them.
 
-Each rival asks the node of a member's lock. But no rival asks a client, so only the members know of its locks. Without
-this module, a rolling update would replace all of them, and the next rival would get the lock too.
+A process that wants a lock asks all members, but no client. So a client's lock counts only while some member knows of
+it. Without this module, a rolling update would replace all these members, and a second process would get the lock.
 
-A member frees the lock when it loses its connection to the client. Once no member holds the lock, it is lost, because a
-rival may have it.
+A member frees the lock when it loses its connection to the client. Once no member holds the lock, it is lost, because
+another process may have it.
 """
 
 from __future__ import annotations

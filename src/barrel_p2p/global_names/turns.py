@@ -1,4 +1,4 @@
-"""The blocks of ``trans``. The nodes can't tell the tasks of one process apart, so the process does it here.
+"""Coordinates the ``trans`` blocks within one process, because the nodes can't tell its tasks apart.
 
 Blocks whose requester is their process's own pid take turns, because that requester names no task. Any other requester
 is the program's choice of who shares the lock, as in OTP. A block that begins inside an open block of its lock shares

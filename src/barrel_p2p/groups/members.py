@@ -1,8 +1,8 @@
 """The members of all groups as a node shows them, and the changes that monitors hear.
 
 A node learns of members from two *sources*: the replicated memberships, and the protocol of ``pg``. Two nodes of this
-library may use both with each other. Both then tell the same, but not at the same time. So a process is a member as
-often as the source says that knows it more often.
+library may use both with each other. Both then tell the same, but not at the same time. A process may join a group
+several times, and the greater of the two counts holds.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""A member that stops leaves its stop notice with a member that stays, because all its neighbours may stop too.
+"""Makes sure that a member that stays gets the stop notice of this one, even if all its neighbours stop too.
 
-It sends its stop notice and then a ping, first to its neighbours and then to other members. A member whose processes
-have ended sends no pong, but its own stop notice. A pong proves that a member has received our stop notice. That member
-passes it on even if it stops.
+A *stop notice* is a last heartbeat that ends the lease at once. A member that stops sends it and then a ping, first to
+its neighbours and then to other members. A member whose processes have ended sends no pong, but its own stop notice. A
+pong proves that a member has received our stop notice. That member passes it on even if it stops.
 
 Stopping members share all stop notices at once. So if the whole cluster stops, they soon know that nobody stays.
 """

@@ -1,4 +1,4 @@
-"""A node whose files are gone isn't ready, and says why."""
+"""Reports a node as not ready if its files have disappeared while it runs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Errors that lead from a method that a newcomer expects of ``Node`` to the real one."""
+"""Error messages for methods that newcomers expect of ``Node``, but that it lacks. Each names the right one."""
 
 from __future__ import annotations
 

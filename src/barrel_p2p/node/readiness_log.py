@@ -1,4 +1,4 @@
-"""A node that stays unready stalls a rolling update. So it logs why, and what to do."""
+"""Logs why a node stays unready and what to do, because such a node stalls a rolling update."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The one retry of an idempotent call whose node has fallen silent. It runs beside the first attempt.
+"""Hedged requests: an idempotent call whose node has fallen silent is sent once more, to another instance.
 
-The first attempt stays open, and the first answer counts. So a node that has only paused costs a further run, but
+The first attempt stays open, and the first answer counts. So a node that has only paused costs a further execution, but
 neither time nor a failure. These are the hedged requests of Dean and Barroso ("The Tail at Scale", 2013), with silence
 as their trigger.
 """

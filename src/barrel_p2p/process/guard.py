@@ -1,4 +1,4 @@
-"""Stops a program that forgets to protect its main module, so that its workers don't start the program again."""
+"""Detects a program without ``if __name__ == "__main__"``, whose workers would each start the program again."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""Keeps other threads out of the objects of a node.
+"""Raises an error if a node's objects are used from another thread than that of its event loop.
 
-The check stands at the public methods. Further down, such as in a ``Driver``, it would come after the first changes.
+The check is in the public methods. In a lower layer, such as a ``Driver``, some state would have changed already.
 """
 
 from __future__ import annotations

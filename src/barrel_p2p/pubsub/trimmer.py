@@ -1,7 +1,7 @@
 """Cuts a broadcast frame down to the part that one client needs.
 
-A frame names all its readers. If each client got it whole, a member's traffic would grow with the square of its
-clients.
+A frame names all its readers. If each client got it whole, a member's traffic would grow with the square of the number
+of its clients.
 
 A reader may be reachable only through a client. Probes stay whole, so such a reader answers through that client. The
 client then gets the reader's part too.

@@ -1,7 +1,7 @@
-"""Finds out which entries of a map a peer has. A peer refuses an entry in silence, so only its copy can tell.
+"""Finds out which entries of a map a peer has. A peer doesn't report the entries that it refuses.
 
-No message serves only this purpose, so it works with every release and with the Erlang library. The digests of the
-peer's buckets settle most entries. The peer then sends the buckets of the others.
+So its copy is compared with the entries. That needs no new message, and works with every release and with the Erlang
+library. The digests of the peer's buckets settle most entries. The peer then sends the buckets of the others.
 """
 
 from __future__ import annotations

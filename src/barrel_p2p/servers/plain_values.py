@@ -1,6 +1,7 @@
-"""The arguments and results of a typed method are plain values, wherever it runs.
+"""Makes the arguments and results of a typed method plain values, even if its caller is on the same node.
 
-The values of a map are read-only. They lose that on the way to or from another node, and so must they within a node.
+The values of a map are read-only. They become plain values when they are sent to another node. A call within one node
+must have the same effect.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Keeps the trace of one request away from the work for others. A task inherits it from the code that starts it."""
+"""Detaches shared work from the trace of the request that happens to start it, which its task would inherit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A client has a member write its reminders, because its own disk doesn't last.
+"""Lets a client set and cancel reminders through a member, because a client's own disk is temporary.
 
 The member stamps the write as its own, so clients stay out of the version vectors. A request that arrives late could
 therefore undo a later write of its client. So each request has a deadline, and the client doesn't ask the next member

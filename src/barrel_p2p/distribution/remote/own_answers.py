@@ -1,7 +1,7 @@
-"""The services of a node only take messages whose answers go back to the sender's node.
+"""Checks that a request to one of the library's services has a reply address on the sender's own node.
 
-Otherwise any member could make this node dial any host, and speak for it to nodes that refuse the member. Processes of
-users answer whoever they like, because a server may pass a call on to a third node.
+Otherwise any member could make this node dial any host, and send messages on its behalf to nodes that refuse the
+member. Processes of users answer whoever they like, because a server may pass a call on to a third node.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Changes records while their entities may run.
+"""Replaces or deletes the record of a key for an operator, while the key's entity may be running.
 
 Taking the key keeps an old process from saving, but not from answering. And a process of a kind that has never saved
 has no claim that a take could end. So all hosts end the key's process twice: before the write, so that its ``handoff``

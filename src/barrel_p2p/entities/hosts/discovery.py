@@ -1,7 +1,7 @@
 """Host discovery: a new host knows the others before it starts anything.
 
-The registry tells every node who hosts a kind. Its news can be some milliseconds late. A new host could start a key
-meanwhile that runs elsewhere. So it first asks the living nodes whom they know::
+The registry tells every node who hosts a kind. But its updates can be some milliseconds late, and meanwhile a new host
+could start a key that runs elsewhere. So a new host first asks the living nodes which hosts they know::
 
     {hosts, Number}                              whom do you know?
     {hosts, Number, #{Kind => [{Node, Creation}]}}   these

@@ -1,4 +1,4 @@
-"""Finds the record of a key in the row that it had up to 0.3.0, see ``term.former_keys``.
+"""Finds the record of a key with enums in the row that it had up to 0.3.0, see ``term.former_keys``.
 
 That row also belongs to the *plain key*, which has numbers in place of the enums. This release records an ``Origin`` in
 the records of plain keys. A record without one may belong to either key, so a key that has no record *adopts* a copy.

@@ -1,7 +1,8 @@
-"""A reminder answers for the ``init`` that it causes, because ``init`` may kill its host just as a handler may.
+"""Counts a crash in ``init`` as a failed attempt of the reminder that has started the entity.
 
-So the marker of a run (see ``attempts``) is stored before that ``init``, and a crash is counted without another start.
-An ``init`` that only fails takes the marker back.
+``init`` may kill its host, just as a handler may. So the marker of the run (see ``attempts``) is stored before
+``init``, and the next host counts the crash without starting the entity. If ``init`` only raises, the marker is
+removed.
 """
 
 from __future__ import annotations

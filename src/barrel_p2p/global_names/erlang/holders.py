@@ -1,4 +1,4 @@
-"""What a change of a name asks of the joined Erlang nodes. The caller holds their lock."""
+"""The requests to the joined Erlang nodes when a name changes. The caller holds their lock."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How a replica takes over what another one has: pages of rows are compared by digests, and only differences travel."""
+"""Anti-entropy between two replicas: pages of rows are compared by digests, and only the differences are copied."""
 
 from __future__ import annotations
 
