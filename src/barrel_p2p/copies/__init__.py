@@ -8,8 +8,11 @@ No copy is the master, and any of them may end. So each feature with replicated 
 2. A copy ends only after another node has its writes. ``delivery`` says who hears of it if that fails.
 
 Both wait for the node's join, which ``membership/joining/status.py`` reports. A feature describes its replica with a
-``sharing.Copy``, and gives that to ``Copies.open``. ``user_replica.py`` is the shortest example. A copy that only some
-nodes have is listed under its name. One that every member has needs no list, and has an ``Everywhere`` as its name.
+``sharing.Copy``, and gives that to ``Copies.open``. ``user_replica.py`` is the shortest example. An open copy gets the
+others' entries by itself, in time. A feature that must know when it has them all awaits ``Syncing.catch_up``.
+
+A copy that only some nodes have is listed under its name. One that every member has needs no list, and has an
+``Everywhere`` as its name.
 
 =================  ===================================================================================================
 ``service``        opens and ends the copies of a node. Features begin here.

@@ -106,6 +106,11 @@ class HandOver:
     async def _deliver(
         self, name: Name, copy: Copy, since: int, given_up: Atom | None, *, awaited_cluster: bool
     ) -> str | None:
+        """Offer the writes to one peer after the other. Return None if one may have them, and otherwise the reason.
+
+        Known holders come first, and then the neighbours whose copies are unknown. Only a holder that has not been
+        given up is worth a dial. The wait for a peer ends when it falls silent, unless no better one is left.
+        """
         holders = self._receivers(name)
         if awaited_cluster and not (holders or self._overlay.linked):
             return NOT_JOINED

@@ -78,7 +78,7 @@ class Unexpired(Mapping[Hashable, Entry]):
         return len(self._entries) - self._state.by_age.count_below(self.expired_below())
 
     def expired_below(self) -> int:
-        """Values with smaller stamps have expired. Lookups look at ``held`` first, because a call would add half."""
+        """Values with smaller stamps have expired. Lookups read ``held`` first, to save this call."""
         thread = get_ident()
         if thread != self._runtime.thread:
             return self._state.expired_below()

@@ -203,8 +203,9 @@ class OpenCalls:
                 self.update_wants()
 
     def _may_move(self, target: Instance, ref: Reference) -> bool:
-        """A ``free`` may have crossed a young call, which then runs first. A call takes that risk only once.
+        """Whether a waiting call may move to an instance that has reported that it is free.
 
+        A recent call may still have been on its way there, and then runs first. A call takes that risk only once.
         A caller that keeps calls open sends its next one to the instance that has just answered. A waiting call would
         lose each such race, and move from queue to queue until it times out.
         """

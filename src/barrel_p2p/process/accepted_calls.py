@@ -43,8 +43,6 @@ async def finish_calls(runtime: Runtime) -> None:
 
     The monitor of a call exists until then. Calls that arrive later are not waited for, nor are calls to the current
     process, which would wait for itself. A node that stops waits afterwards until its last messages have arrived.
-
-    A proxy monitors the server with the reference of the caller, which may live on a third node.
     """
     calls = accepted_calls(runtime)
     await wait_until(lambda: not any(is_at_work(runtime, call) for call in calls), FINISH_STEP)
@@ -57,7 +55,11 @@ def is_at_work(runtime: Runtime, call: Monitor) -> bool:
 
 
 def accepted_calls(runtime: Runtime) -> list[Monitor]:
-    """The monitors of the calls that ``finish_calls`` would wait for."""
+    """The monitors of the calls that ``finish_calls`` would wait for.
+
+    A proxy forwards the call of a third node, and monitors the server with that caller's reference. So a monitor whose
+    reference and watcher come from different nodes is a call too.
+    """
     mine = caller_in(runtime)
     watched = [m for peer in runtime.peers.values() for m in peer.watched.values() if m.target is not mine]
     for process in {monitor.target: None for monitor in watched}:

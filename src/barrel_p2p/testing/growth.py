@@ -63,7 +63,7 @@ class Growth:
 
 
 def _bound_of(path: str, bounds: Mapping[str, int]) -> int | None:
-    """The bound for the longest end of a path."""
+    """The bound for the longest matching suffix of a path."""
     ends = [end for end in bounds if path.endswith(end)]
     return bounds[max(ends, key=len)] if ends else None
 

@@ -30,7 +30,7 @@ class Stated(Struct, frozen=True, order=True, gc=False):
         version: 0 at first. A later statement has the number of the node's next heartbeat.
         port: 0 if the node listens only on loopback, although its cluster has other machines.
         ip: Empty if the host in the node's name says it all.
-        may_be_mapped: The user has chosen the port, so a container may publish it under the usual number.
+        may_be_mapped: The user has chosen the port, so a container may publish it as port 4433.
     """
 
     version: int = 0
