@@ -199,7 +199,8 @@ class Flushing:
             if not (silent or self._replica.is_closed):
                 if self._syncing.status.is_standalone_client:
                     raise FlushError(str(self._syncing.status.no_cluster("no member has its writes")), "no_holder")
-                raise FlushError(f"no other living member has the map {self._name} open", "no_holder")
+                text = f"no other living member has the map {self._name} open, and the copy of a client doesn't count"
+                raise FlushError(text, "no_holder")
             delay = RETRY.after(delay)
             await self._syncing.wait_for_change(self._name, self._replica, delay)
 

@@ -10,6 +10,7 @@ _RIGHT_FORMS: Final = {
     "send": "barrel_p2p.send(to, message)",
     "broadcast": "node.gossip.broadcast(tag, payload), or node.pubsub.broadcast(topic, message)",
     "migrate": "await node.migrate_peer(name)",
+    "jobs": "an Entity with a reminder, as in the guide's chapter on background jobs",
     "metrics": "barrel_p2p.metrics.prometheus_text(node)",
 }
 
