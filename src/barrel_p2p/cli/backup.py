@@ -145,6 +145,8 @@ class Report(Progress):
         rest = f"; {same} {'was' if same == 1 else 'were'} there already" if same > 0 else ""
         rest += f"; {self._expired} had expired" if self._expired else ""
         self._expired = 0
+        if part.what == "reminders" and not (copied or kept):
+            rest += " of node.reminders. Those of entities are part of their states"
         self.say(f"{self._verb} {_counted(copied, part.what)}{_of(part)}{rest}")
 
     def require_nothing_skipped(self) -> None:
