@@ -72,7 +72,7 @@ class Node:
         self.creation = creation
         self.table = Arbiter(
             name,
-            timeout=TIMEOUT,
+            yield_timeout=TIMEOUT,
             max_incoming=world.limit_of_names,
             max_wanted=world.limit_of_names,
             asks=world.asks,
