@@ -320,5 +320,5 @@ async def test_subscriptions_count_at_once_while_clients_and_faults_change_the_o
     world.heal()
     await asyncio.sleep(30)
     assert boxes == [[number] for number in range(150)]
-    run = (web.name, service_of(web.node, PubSubService)._run[1])
+    run = (web.name, service_of(web.node, PubSubService)._incarnation[1])
     assert len(service_of(api.node, PubSubService)._topics.machine.of(run).keys) == 190
