@@ -55,6 +55,8 @@ class Listeners:
 
     def count_unpaced(self, processes: Iterable[Process], message: Any) -> None:
         """Count a message that these subscribers have just got from a publisher that never waits."""
+        if not self._unread:
+            return
         size = 0
         for process in [each for each in processes if len(each.mailbox) > 1]:
             if unread := self.unread_of(process):
