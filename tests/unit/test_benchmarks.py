@@ -173,17 +173,16 @@ def test_both_sides_of_a_target_get_the_same_number_of_samples() -> None:
 
 
 @pytest.mark.parametrize(
-    ("title", "work", "best"),
+    ("title", "work", "systems"),
     [
-        ("round trip", "pingpong_p50_us", min),
-        ("messages of 1 MiB", "message_1mib_mb_s", max),
+        ("round trip", "pingpong_p50_us", ["ours_quic", "otp_tls"]),
+        ("messages of 1 MiB", "message_1mib_mb_s", ["ours_quic", "otp_tls", "otp_tcp_delay"]),
     ],
 )
-def test_the_readme_repeats_the_results_with_two_digits(title, work, best) -> None:
+def test_the_readme_repeats_the_results_with_two_digits(title, work, systems) -> None:
     rows = json.loads((BENCHMARKS / "results" / "hosts.json").read_text())["rows"]
     medians = {row["system"]: row["median"] for row in rows if row["work"] == work}
-    unencrypted = best(medians["otp_tcp"], medians["otp_tcp_delay"])
-    measured = [medians["ours_quic"], medians["otp_tls"], unencrypted]
+    measured = [medians[system] for system in systems]
     [line] = [line for line in (ROOT / "README.md").read_text().splitlines() if line.startswith(f"| {title} |")]
     shown = [float(figure.replace(",", "")) for figure in re.findall(r"([\d,]+) (?:µs|MB/s)", line)]
     assert shown == [float(f"{figure:.2g}") for figure in measured]
