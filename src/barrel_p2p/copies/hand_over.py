@@ -82,7 +82,8 @@ class HandOver:
 
     async def _read_holders(self, name: Name, *, awaited_cluster: bool) -> None:
         await self._replication.filled(HOLDERS)
-        if awaited_cluster and self._overlay.linked:
+        # Even a node that has joined may know the holders before their leases.
+        if self._overlay.linked and (awaited_cluster or not self._holders.of(name)):
             await self._syncing.await_leases(name)
 
     async def _compare(self, name: Everywhere, replica: ReplicaDriver) -> Atom | None:
