@@ -11,6 +11,7 @@ from typing import Any, Final
 from benchmarks import page
 from benchmarks.durable.systems import SYSTEMS, TIMEOUT_S, Ours
 from benchmarks.support import event_loop
+from benchmarks.support.arguments import build_directory
 from benchmarks.support.figures import summary
 from benchmarks.support.publishing import Record, file_system, has_defaults
 
@@ -33,7 +34,7 @@ def measure(names: list[str], given: argparse.Namespace) -> list[dict[str, Any]]
         Path(top).chmod(0o755)  # for the user of the database
         systems = {name: SYSTEMS[name] for name in names}
         if "ours" in systems and given.baseline is not None:
-            systems["baseline"] = Ours(given.baseline.absolute())
+            systems["baseline"] = Ours(given.baseline)
         callers = {name: system.start(stack, Path(top, name).absolute()) for name, system in systems.items()}
         for caller in callers.values():
             caller.wait_ready(TIMEOUT_S)
@@ -57,7 +58,7 @@ def options() -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=2.0, help="of a sample")
     parser.add_argument("--runs", type=int, default=3, help="samples for each figure")
     parser.add_argument("--directory", type=Path, default=Path("/var/tmp"), help="for all data (default: %(default)s)")
-    parser.add_argument("--baseline", type=Path, help="a directory with another build, such as the last release")
+    parser.add_argument("--baseline", type=build_directory, help="the directory of a build, such as the last release")
     parser.add_argument("--tiny", action="store_true", help="only see that it runs, on any file system")
     parser.add_argument("--json", type=Path, help="default: results/durable.json, or results/local/ for other sizes")
     given = parser.parse_args()
@@ -69,8 +70,6 @@ def options() -> argparse.Namespace:
         parser.error("--seconds and --runs must be above 0")
     if not given.directory.is_dir():
         parser.error(f"{given.directory} is no directory")
-    if given.baseline is not None and not (given.baseline / "barrel_p2p").is_dir():
-        parser.error(f"{given.baseline} has no barrel_p2p")
     if given.tiny:
         given.seconds, given.runs = 0.1, 1
     elif file_system(given.directory) in ("tmpfs", "ramfs"):

@@ -15,6 +15,7 @@ from typing import Any, Final
 from benchmarks import page
 from benchmarks.jobs.systems import WORKERS, System, celery_is_missing, start_celery, start_ours
 from benchmarks.support import event_loop
+from benchmarks.support.arguments import build_directory
 from benchmarks.support.figures import summary
 from benchmarks.support.publishing import Record, file_system, has_defaults, our_version
 
@@ -66,7 +67,7 @@ def options() -> argparse.Namespace:
     parser.add_argument("--jobs", type=int, default=4000, help="in a sample")
     parser.add_argument("--runs", type=int, default=3, help="samples for each figure")
     parser.add_argument("--directory", type=Path, default=Path("/var/tmp"), help="for all data (default: %(default)s)")
-    parser.add_argument("--baseline", type=Path, help="a directory with another build, such as the last release")
+    parser.add_argument("--baseline", type=build_directory, help="the directory of a build, such as the last release")
     parser.add_argument("--tiny", action="store_true", help="only see that it runs, on any file system")
     parser.add_argument("--json", type=Path, help="default: results/jobs.json, or results/local/ for other sizes")
     given = parser.parse_args()
@@ -76,8 +77,6 @@ def options() -> argparse.Namespace:
         parser.error("--jobs must be at least 4, and --runs at least 1")
     if not given.directory.is_dir():
         parser.error(f"{given.directory} is no directory")
-    if given.baseline is not None and not (given.baseline / "barrel_p2p").is_dir():
-        parser.error(f"{given.baseline} has no barrel_p2p")
     if given.tiny:
         given.jobs, given.runs = 40, 1
     elif file_system(given.directory) in ("tmpfs", "ramfs"):
@@ -90,7 +89,7 @@ def main() -> None:
     record = Record("jobs", given.json, full_size=given.full_size)
     starts: dict[str, Start] = {"one_host": partial(start_ours, hosts=1), "three_hosts": partial(start_ours, hosts=3)}
     if given.baseline is not None:
-        starts["baseline"] = partial(start_ours, hosts=3, build=given.baseline.absolute())
+        starts["baseline"] = partial(start_ours, hosts=3, build=given.baseline)
     versions = {"barrel_p2p": our_version(), "loop": event_loop.name()}
     workers, left_out = {}, {}
     if why := celery_is_missing():

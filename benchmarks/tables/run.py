@@ -25,6 +25,7 @@ from typing import Any, Final
 from benchmarks import page
 from benchmarks.messages.systems.otp import Otp
 from benchmarks.messages.systems.pubsub import resident_bytes
+from benchmarks.support.arguments import build_directory
 from benchmarks.support.child import Child
 from benchmarks.support.figures import summary
 from benchmarks.support.hosts import Host, switched
@@ -211,7 +212,7 @@ if __name__ == "__main__":
     parser.add_argument("--count", type=int, default=20_000, help="operations of each work")
     parser.add_argument("--names", type=int, default=100_000, help="names in the registry that a node joins")
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--baseline", type=Path, help="the directory of another build, such as the last release")
+    parser.add_argument("--baseline", type=build_directory, help="the directory of a build, such as the last release")
     parser.add_argument("--json", type=Path)
     given = parser.parse_args()
     record = Record("tables", given.json, full_size=has_defaults(parser, given, but=("baseline",)))

@@ -23,7 +23,7 @@ def ours(stack: ExitStack, hosts: Sequence[Host], directory: Path, *, package: P
     """``package`` is the directory of another build of the library."""
     names = [f"tables{number}@{host.address}" for number, host in enumerate(hosts)]
     ports = [str(port) for port in free_tcp_ports(len(hosts))]
-    env = None if package is None else {"PYTHONPATH": str(package.resolve())}
+    env = None if package is None else {"PYTHONPATH": str(package)}
     nodes = []
     for name, port, host in zip(names, ports, hosts, strict=True):
         command = python("tables.peer", name, port, names[0], ports[0], str(directory / name))

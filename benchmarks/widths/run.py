@@ -19,6 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
+from benchmarks.support.arguments import build_directory
 from benchmarks.support.child import python
 from benchmarks.support.publishing import Record, has_defaults, our_version
 from benchmarks.widths import report
@@ -86,7 +87,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0], epilog=f"The groups: {', '.join(GROUPS)}")
     parser.add_argument("--only", default="", help="the groups whose names contain one of these words, with commas")
     parser.add_argument("--targets", action="store_true", help="only the groups that have a target")
-    parser.add_argument("--baseline", type=Path, help="a directory in which another build is installed")
+    parser.add_argument("--baseline", type=build_directory, help="a directory in which another build is installed")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--tiny", action="store_true", help="the small sizes, once: shows that the programs work")
     parser.add_argument("--json", type=Path)
@@ -95,10 +96,8 @@ def main() -> None:
     names = [name for name in names if GROUPS[name].has_target or not given.targets]
     if not names:
         parser.error(f"no group is left. The groups: {', '.join(GROUPS)}")
-    if given.baseline and not (given.baseline / "barrel_p2p").is_dir():
-        parser.error(f"{given.baseline} has no package barrel_p2p: use the --target of pip install")
     record = Record("widths", given.json, full_size=has_defaults(parser, given))
-    run = Run({"ours": None} | ({"baseline": given.baseline.resolve()} if given.baseline else {}))
+    run = Run({"ours": None} | ({"baseline": given.baseline} if given.baseline else {}))
     rounds = 1 if given.tiny else given.rounds
     for number in range(rounds):
         for name in names:

@@ -166,6 +166,13 @@ def test_a_rival_that_hangs_costs_only_its_row() -> None:
     assert done.stdout == "{('call_1', 'rival'): [3.0]} 1\n"
 
 
+@pytest.mark.parametrize("name", ["durable", "jobs", "tables", "widths"])
+def test_a_baseline_without_the_package_is_refused(name: str, tmp_path: Path) -> None:
+    command = [sys.executable, "-m", "benchmarks", name, "--baseline", tmp_path]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 2 and f"{tmp_path} has no package barrel_p2p" in done.stderr
+
+
 def test_both_sides_of_a_target_get_the_same_number_of_samples() -> None:
     program = "from benchmarks.messages.plan import repeated as r; print(*sorted(r('pingpong')), len(r('stream')))"
     done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, capture_output=True, text=True, check=True)
