@@ -62,15 +62,13 @@ class Subscribers:
         self.listeners = Listeners(context)
         self.topics: dict[bytes, dict[Process, float]] = {}  # since when, the earliest first
 
-    def subscribe(self, key: bytes, process: Process, *, is_bounded_by_size: bool = False) -> None:
+    def subscribe(self, key: bytes, process: Process) -> None:
         if process.status == DEAD:
             return
         subscriber = self._subscribers.get(process)
         if subscriber is None:
             end = self._runtime.watch(process.pid, lambda _: self._forget(process))
             subscriber = self._subscribers[process] = _Subscriber(end)
-        if is_bounded_by_size:
-            self.listeners.add(process)
         subscriber.topics[key] = None
         is_new = key not in self.topics
         self.topics.setdefault(key, {}).setdefault(process, self._context.now())
@@ -170,7 +168,9 @@ class Topics:
         """
         key = topic_key(topic)
         with listening(self._runtime, topic, max_mailbox, when_full) as listener:
-            self._subscribers.subscribe(key, listener.process, is_bounded_by_size=max_mailbox is None)
+            self._subscribers.subscribe(key, listener.process)
+            if max_mailbox is None:
+                self._subscribers.listeners.add(listener.process)
             yield listener
 
     def subscribe(self, topic: str | bytes) -> None:
