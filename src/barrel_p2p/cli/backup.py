@@ -41,6 +41,7 @@ OVERWRITE: Final = {
     "backup": "also replace a file that is not a backup of a cluster",
     "restore": "replace existing states, values and reminders",
 }
+NO_REMINDERS: Final = "that counts only node.reminders: the reminders of entities are part of their states"
 TERMINAL_S: Final = 0.2  # The interval of the progress line on a terminal.
 LOG_S: Final = 5.0  # and in a log
 _UNITS: Final = {"kind": ("state", "states"), "map": ("entry", "entries"), "reminders": ("reminder", "reminders")}
@@ -145,9 +146,9 @@ class Report(Progress):
         rest = f"; {same} {'was' if same == 1 else 'were'} there already" if same > 0 else ""
         rest += f"; {self._expired} had expired" if self._expired else ""
         self._expired = 0
-        if part.what == "reminders" and not (copied or kept):
-            rest += " of node.reminders. Those of entities are part of their states"
         self.say(f"{self._verb} {_counted(copied, part.what)}{_of(part)}{rest}")
+        if part.what == "reminders" and not (copied or kept) and self._is_terminal:  # Scripts read both streams.
+            print(NO_REMINDERS, file=sys.stderr)
 
     def require_nothing_skipped(self) -> None:
         if self._skipped:

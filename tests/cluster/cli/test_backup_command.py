@@ -7,6 +7,7 @@ import json
 import shutil
 import signal
 import subprocess
+import sys
 from argparse import Namespace
 
 import pytest
@@ -190,3 +191,14 @@ def test_a_long_command_shows_its_progress(monkeypatch, capsys) -> None:
         report.advanced(Part("kind", "cart"), done, 12)
     lines = ["restored 5 of 12 states of cart so far", "restored 10 of 12 states of cart so far"]
     assert capsys.readouterr().err.splitlines() == lines
+
+
+@pytest.mark.parametrize("is_terminal", [False, True])
+def test_only_a_terminal_gets_an_explanation_of_zero_reminders(monkeypatch, capsys, is_terminal: bool) -> None:
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: is_terminal)
+    report = backup.Report("read", sys.stdout)
+    report.finished(Part("reminders", ""), 0, 0)
+    report.finished(Part("reminders", ""), 2, 0)
+    printed = capsys.readouterr()
+    assert printed.out == "read 0 reminders\nread 2 reminders\n"
+    assert printed.err == (f"{backup.NO_REMINDERS}\n" if is_terminal else "")
