@@ -8,6 +8,7 @@ import pytest
 
 from barrel_p2p import ConfigError, Entity, attempt, entity, idempotency_key, method
 from barrel_p2p.entities.hosting import driver
+from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.request import REMIND
 from barrel_p2p.process.call import GEN_CALL, gen_call
 from harness.internals import service_behind
@@ -208,19 +209,45 @@ async def test_the_limit_holds_on_a_host_that_returns(world):
     assert office.most == 2
 
 
-@pytest.mark.parametrize(("idle_timeout", "processes"), [(300, 2 + 5), (None, 20)])
+@pytest.mark.parametrize(("idle_timeout", "at_first", "later"), [(300, 2 + 10, 2 + 5), (None, 20, 20)])
 @story
-async def test_a_long_backlog_needs_no_processes(world, monkeypatch, idle_timeout, processes):
+async def test_a_long_backlog_needs_no_processes(world, monkeypatch, idle_timeout, at_first, later):
     monkeypatch.setattr(driver, "MANY_QUEUED", 5)
-    office = Office(step_s=5, idle_timeout=idle_timeout)
+    monkeypatch.setattr(driver, "MAX_QUEUED", 10)
+    office = Office(step_s=40, idle_timeout=idle_timeout)
     host = await world.start("host", office)
     for key in range(20):
         await office.submit(host, [key])
         await asyncio.sleep(0.05)
     await asyncio.sleep(2)
-    assert hosted(host).machine.count_running() == processes
+    assert hosted(host).machine.count_running() == at_first
+    await asyncio.sleep(driver.QUEUED_IDLE_S)
+    assert hosted(host).machine.count_running() == later
+    office.step_s = 1
     await world.until(lambda: len(office.done) == 20)
     assert office.done == list(range(20))
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+@story
+async def test_a_waiting_process_whose_key_was_taken_does_not_run_its_reminder(world, is_cancelled):
+    """Its successor goes by the stored record."""
+
+    async def take_over():
+        store, row = hosted(host).states.store, Key("waiting").row()
+        claim, data = await store.take("job", row)
+        await store.write(claim, b"" if is_cancelled else data)
+
+    office = Office(step_s=20, max_running_reminders=1)
+    host = await world.start("host", office)
+    for key in "first", "waiting", "last":
+        await office.submit(host, [key])
+        await asyncio.sleep(0.05)
+    await host.run(take_over)
+    await world.until(lambda: "last" in office.done, 70)
+    expected = ["first", "last"] if is_cancelled else ["first", "waiting", "last"]
+    assert [(key, number) for key, _, number, _ in office.runs] == [(key, 1) for key in expected]
+    assert not logged(world, level=logging.ERROR)
 
 
 class Invoice(Entity):

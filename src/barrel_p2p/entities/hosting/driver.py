@@ -60,7 +60,10 @@ log = logging.getLogger("barrel_p2p.entities")
 
 RESTART_DRAIN_S: Final = 2.0  # How long a process may finish its calls when an operator restarts it.
 LEAVE_S: Final = 5.0  # The timeout of a handover that makes no progress. The store or other hosts may be down.
-MANY_QUEUED: Final = 1000  # A key that waits behind this many others for a slot gives up its process.
+MANY_QUEUED: Final = 1000  # A key that waits behind this many others for a slot gives up its process early.
+QUEUED_IDLE_S: Final = 30.0  # Its idle timeout. A burst of quick jobs is over by then, and needs no restarts.
+MAX_QUEUED: Final = 5000  # The most waiting keys that get that time. They take some 50 MB, and a stop has to end them.
+OVERFLOW_IDLE_S: Final = 1.0  # The idle timeout of the keys behind them.
 PROGRESS_POLL_S: Final = 0.5  # The poll interval while a stopping node hands its entities over.
 
 
@@ -402,17 +405,22 @@ class HostDriver(Driver):
 
     def _has_queued(self, key: Key) -> None:
         """A long backlog waits in the store. Its processes would fill the host, and each would have to move."""
-        if self.alarms.count_queued() >= MANY_QUEUED:
-            self._idle_checks.end_early(key)
+        queued = self.alarms.count_queued()
+        if queued >= MAX_QUEUED:
+            self._idle_checks.end_early(key, OVERFLOW_IDLE_S)
+        elif queued >= MANY_QUEUED:
+            self._idle_checks.end_early(key, QUEUED_IDLE_S)
 
     def _want(self, key: Key) -> None:
         self.tell(events.Find(key, self.context.name))
 
     # --- what alarms ask ----------------------------------------------------------------------------------------------
 
-    def own_record(self, row: bytes) -> Record | None:
+    def own_record(self, row: bytes, *, may_be_old: bool) -> Record | None:
         entity = self._entities.get(term_key(term_of(row)))
-        return None if entity is None or entity.key.row() != row else self.reminders.own_record(entity)
+        if entity is None or entity.key.row() != row:
+            return None
+        return self.reminders.own_record(entity) if may_be_old or entity.lease.is_valid() else None
 
     def is_busy(self, row: bytes) -> bool:
         entity = self._entities.get(term_key(term_of(row)))

@@ -14,7 +14,7 @@ from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.machine import EARLY
 
 SLICE: Final = 1024  # The number of entities checked per turn of the event loop.
-EARLY_TIMEOUT_S: Final = 1.0  # The idle timeout of an entity that is to end early.
+SETTLE_S: Final = 0.5  # An entity that is to end early may still handle messages for this time.
 
 
 class IdleChecks:
@@ -44,19 +44,20 @@ class IdleChecks:
         self._started += 1
         self._plan_round()
 
-    def end_early(self, key: Key) -> None:
-        """End an entity if it has nothing to do in a moment. One that is still in use keeps its ``idle_timeout``."""
+    def end_early(self, key: Key, after_s: float) -> None:
+        """End an entity that has nothing to do until then. One that is still in use keeps its ``idle_timeout``."""
         if self._idle_timeout is not None and key.id in self._entities:
-            self._timers.start(("early", key.id), EARLY_TIMEOUT_S / 2, self._check_early, key, None)
+            self._timers.start(("early", key.id), SETTLE_S, self._watch_early, key, after_s - SETTLE_S)
 
-    def _check_early(self, key: Key, taken: int | None) -> None:
-        """``taken`` is the number of messages that the entity had handled at the first check."""
+    def _watch_early(self, key: Key, seconds: float) -> None:
         entity = self._entities.get(key.id)
-        if entity is None:
-            return
-        if taken is None:
-            self._timers.start(("early", key.id), EARLY_TIMEOUT_S / 2, self._check_early, key, entity.process.taken)
-        elif entity.process.taken == taken and entity.has_nothing_to_do():
+        if entity is not None:
+            self._timers.start(("early", key.id), seconds, self._check_early, key, entity.process.taken)
+
+    def _check_early(self, key: Key, taken: int) -> None:
+        """``taken`` is the number of messages that the entity had handled when the watch began."""
+        entity = self._entities.get(key.id)
+        if entity is not None and entity.process.taken == taken and entity.has_nothing_to_do():
             self._tell(events.Idle(key))
 
     def close(self) -> None:

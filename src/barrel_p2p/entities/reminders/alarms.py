@@ -82,8 +82,12 @@ class _Failure(Struct, frozen=True, gc=False):
 class Processes(Protocol):
     """The processes of the kind on this host."""
 
-    def own_record(self, row: bytes, /) -> Record | None:
-        """The record of a row, if its process knows that a reminder is due."""
+    def own_record(self, row: bytes, /, *, may_be_old: bool) -> Record | None:
+        """The record of a row, if its process knows that a reminder is due.
+
+        Args:
+            may_be_old: Also take the word of a process that has to renew its lease before its next message.
+        """
 
     def is_busy(self, row: bytes, /) -> bool:
         """Whether the process of a row handles a message."""
@@ -339,16 +343,17 @@ class Alarms:
         while (table := self._next_table()) is not None:
             row, _ = table.pop()
             if self._is_ours(row):
-                self._begin_ringing(row)
+                self._begin_ringing(row, was_queued=table is self._queue)
         if self._count_rows() <= MAX_TIMES * 0.9:
             self._room.set()
 
-    def _begin_ringing(self, row: bytes) -> None:
+    def _begin_ringing(self, row: bytes, *, was_queued: bool) -> None:
         has_slot = self._slots.has_free()
         if has_slot:
             self._slots.hold(row)
             self._with_slot.add(row)
-        self._ringing[row] = start_task(self._ring(row, has_slot), self._context.runtime.loop, context=Context())
+        ring = self._ring(row, has_slot=has_slot, was_queued=was_queued)
+        self._ringing[row] = start_task(ring, self._context.runtime.loop, context=Context())
         self._new.add(row)
         self._timers.start(row, SLOW_S, self._is_slow, row)
 
@@ -372,13 +377,14 @@ class Alarms:
         if self._is_on:
             self._ring_due()
 
-    async def _ring(self, row: bytes, has_slot: bool) -> None:
+    async def _ring(self, row: bytes, *, has_slot: bool, was_queued: bool) -> None:
         states = self._states
         try:
             if segments.is_segment(row):
                 await segments.delete_if_due(states.checked_store(), states.kind, row, self._context.calendar.wall_ms())
                 return
-            record = self._processes.own_record(row)
+            # A queued row was found due before. Its process gets a call now, and checks its claim for that.
+            record = self._processes.own_record(row, may_be_old=was_queued)
             if record is None:
                 record = records.decode(await states.checked_store().read(states.kind, row))
             if record.holds:

@@ -178,7 +178,7 @@ class OwnReminders:
     def own_record(self, entity: EntityProcess) -> Record | None:
         """The stored record, if it has a due reminder. Waking needs no read then, as the process confirms its claim."""
         record = entity.lease.latest
-        if record.holds or not (entity.lease.is_stored and entity.lease.is_valid()):
+        if record.holds or not entity.lease.is_stored:
             return None
         wall_ms = self._context.calendar.wall_ms()
         return record if any(each.due_ms <= wall_ms for each in record.reminders.values()) else None
