@@ -135,19 +135,19 @@ class UserLocks:
         Args:
             waits_for_cluster: Wait while the node has no cluster. Otherwise that fails the attempt.
         """
-        status, attachment = self._joining.status, self._joining.attachment
+        status = self._joining.status
         while True:
             if status.state is JoinState.ISOLATED:
                 await status.settled()
-            if not waits_for_cluster and attachment.is_seeking:
+            if not waits_for_cluster and status.is_seeking:
                 return False
-            await attachment.wait_to_ask()
+            await status.wait_to_ask()
             losses = status.isolations
             if not await self._contacts.have_joined():
                 return False
             if not await self._ask_all(lock, self._all_nodes, asked):
                 return False
-            if status.isolations == losses and attachment.can_ask and self._contacts.are_checked:
+            if status.isolations == losses and status.can_ask and self._contacts.are_checked:
                 return True
 
     async def _ask_all(self, lock: LockId, required: Callable[[], set[Atom]], asked: set[Atom]) -> bool:

@@ -9,7 +9,7 @@ The writes of a client end with it. So it makes passes in the background, and it
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from contextvars import Context
 from itertools import chain
@@ -58,24 +58,22 @@ class Flushing:
         syncing: Syncing,
         files: FileChecks,
         own_file: MapFile | None,
-        is_only_member: Callable[[], bool],
     ) -> None:
         self._context = context
         self._name = name
         self._state = state
         self._replica = replica
         self._syncing = syncing
+        self._status = syncing.status
         self._files = files
         self._own_file = own_file
-        self._is_only_member = is_only_member
         self._background: asyncio.Task[None] | None = None
         self._reported_below = 0  # The program has had an error for the writes with lower stamps.
         self._latest_write = 0  # of a client, as a stamp
-        self._is_in_pass = False
         self.written: set[int] = set()
         self.member: Atom | None = None
         self._since = state.clock.last
-        self._lock = asyncio.Lock()
+        self._lock = asyncio.Lock()  # It is held during a pass.
         self._passes = 0  # that have begun
         self._confirmed_pass = 0  # the latest one that has succeeded
         self._wait_reason = ""  # what the latest pass has waited for
@@ -105,7 +103,7 @@ class Flushing:
 
     async def _confirm_in_background(self) -> None:
         pause = 0.0
-        while self.written or self._is_in_pass:
+        while self._has_unconfirmed:
             pause = BACKGROUND.after(pause)
             await self._context.sleep(pause)
             with suppress(FlushError):
@@ -114,9 +112,13 @@ class Flushing:
         self._background = None
 
     @property
+    def _has_unconfirmed(self) -> bool:
+        return bool(self.written) or self._lock.locked()
+
+    @property
     def are_missing(self) -> bool:
         """Whether a write is unconfirmed, and no ``flush`` has said so."""
-        return bool(self.written or self._is_in_pass) and self._latest_write >= self._reported_below
+        return self._has_unconfirmed and self._latest_write >= self._reported_below
 
     async def await_last(self, timeout: float) -> None:
         self.stop()
@@ -146,7 +148,6 @@ class Flushing:
         pending: Pending = {bucket: [] for bucket in self.written}
         removals: Pending = {}
         self.written.clear()
-        self._is_in_pass = True
         try:
             async for buckets in in_slices(sorted(pending), BUCKETS_PER_TURN):
                 for bucket in buckets:
@@ -155,7 +156,6 @@ class Flushing:
                     removals[bucket] = [entry for entry in pending[bucket] if not entry.live]
             await self._confirm(pending, removals)
         finally:
-            self._is_in_pass = False
             self.written.update(pending)
         if not pending:
             self._since = begun_at
@@ -167,9 +167,9 @@ class Flushing:
         """Remove the buckets that a member confirms. Some stay if the program has replaced a refused write."""
         delay = 0.0
         while not self._replica.is_closed:
-            self._wait_reason = self._syncing.status.wait_reason()
+            self._wait_reason = self._status.wait_reason()
             await self._syncing.learn_holders(self._name, self._replica)
-            if self._own_file is not None and self._is_only_member():
+            if self._own_file is not None and self._status.is_only_member:
                 return await self._confirm_by_own_file(self._own_file, pending)
             silent = []
             refusing = None
@@ -197,8 +197,8 @@ class Flushing:
                     text = f"no member has confirmed the writes to the map {self._name}: {disk_failure}"
                     raise FlushError(text, "refused")
             if not (silent or self._replica.is_closed):
-                if self._syncing.status.is_standalone_client:
-                    raise FlushError(str(self._syncing.status.no_cluster("no member has its writes")), "no_holder")
+                if self._status.is_standalone_client:
+                    raise FlushError(str(self._status.no_cluster("no member has its writes")), "no_holder")
                 text = f"no other living member has the map {self._name} open, and the copy of a client doesn't count"
                 raise FlushError(text, "no_holder")
             delay = RETRY.after(delay)

@@ -131,7 +131,6 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         anti_entropy_ms: int,
         syncing: Syncing,
         file_checks: FileChecks,
-        is_only_member: Callable[[], bool],
     ) -> None:
         self.name = name
         """The name under which the map was opened."""
@@ -167,7 +166,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             anti_entropy_s=anti_entropy_ms / 1000,
             has_holders=True,
         )
-        self._flushing = Flushing(context, name, state, self._replica, syncing, file_checks, file, is_only_member)
+        self._flushing = Flushing(context, name, state, self._replica, syncing, file_checks, file)
 
     # --- reading ------------------------------------------------------------------------------------------------------
 

@@ -30,7 +30,6 @@ from barrel_p2p.maps.erlang_copies import ErlangCopies
 from barrel_p2p.maps.file_checks import FileChecks
 from barrel_p2p.maps.map import ReplicatedMap
 from barrel_p2p.maps.pruning import Pruning
-from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.hyparview.events import Left, Notification
 from barrel_p2p.overlay.service import Overlay
@@ -113,7 +112,6 @@ class MapsService(NodeService):
         overlay: Overlay,
         replication: Replication,
         membership: Membership,
-        joining: JoiningService,
         copies: Copies,
         is_node_ready: Callable[[], bool],
     ) -> None:
@@ -133,7 +131,6 @@ class MapsService(NodeService):
         self._refusals = RepeatLog(log, logging.WARNING, context.runtime.loop)
         self._copies = copies
         self._holders = copies.holders
-        self._joining = joining
         self.status: Final = copies.status
         self._calendar_clock = Clock()  # of the maps whose keys expire
         self._started_ms = context.wall_ms()
@@ -202,7 +199,6 @@ class MapsService(NodeService):
                 options.anti_entropy_ms,
                 self.syncing,
                 self.file_checks,
-                lambda: self._joining.is_only_member,
             )
             self.opened[name] = opened, options
             if pruning is not None:

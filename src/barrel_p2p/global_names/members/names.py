@@ -153,7 +153,7 @@ class MemberNames(PeerListener):
             *self._driver.machine.wait_reasons(self._context.now()),
             *(f"{node} does not answer, it may be stopped or blocked" for node in silent),
             *self._joining.unready_reasons(),
-            *self._joining.attachment.wait_reasons(),
+            *self._joining.status.reasons_not_to_ask(),
         ]
 
     async def find(self, name: Any) -> Pid | None:
@@ -223,7 +223,7 @@ class MemberNames(PeerListener):
         change = partial(ChangeAsked, name=holder.name, pid=holder.pid, method=holder.method, replace=replace)
         if not replace:  # An exiting holder keeps the name, so that no standby overlaps with its cleanup.
             await self._context.runtime.wait_if_exiting(self.whereis(holder.name))
-        await self._joining.attachment.wait_to_ask()
+        await self._joining.status.wait_to_ask()
         if self._driver.mesh:
             return await self._driver.operate(change)
         await self._joining.status.settled()  # a member that this node is about to meet may have the name

@@ -13,7 +13,6 @@ from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.membership.joining import events
-from barrel_p2p.membership.joining.attachment import Attachment
 from barrel_p2p.membership.joining.file import FILE, MembersFile, Remembered
 from barrel_p2p.membership.joining.machine import Joining, is_seed
 from barrel_p2p.membership.joining.redials import Redials
@@ -54,8 +53,7 @@ class JoiningService(Driver, PeerListener, NodeService):
         self._overlay = overlay
         self._membership = membership
         self.redials = Redials(kernel, overlay, membership)
-        self.status = JoinStatus(kernel, overlay, membership, lambda: self.ready, self.join)
-        self.attachment = Attachment(kernel, self.status)
+        self.status = JoinStatus(kernel, overlay, membership, self._machine, self.join)
         self._file = MembersFile(kernel.disk)
         self._remembered = self._file.load() if is_seed(kernel.name, contacts) else Remembered()
         self._to_save: tuple[events.FormerMember, ...] = ()
@@ -120,12 +118,6 @@ class JoiningService(Driver, PeerListener, NodeService):
             return []
         former = [member.name for member in self._remembered.former if member.name != self._kernel.name]
         return [*self.absent_contacts, *former]
-
-    @property
-    def is_only_member(self) -> bool:
-        """Whether this member has no contact but itself, and neither knows nor remembers another member."""
-        is_known = self._overlay.active or self._membership.table.has_other_members
-        return self.ready and not (self._is_client or is_known or self._machine.expects_members)
 
     @property
     def met_contacts(self) -> list[str]:

@@ -32,6 +32,8 @@ A feature calls one of these when its program needs the cluster:
 ``use_and_wait`` and            in a coroutine, which then also waits for that join.
 ``require_and_wait``
 ``settled``                     before it takes a missing name or lock for absent. It waits while the node searches.
+``wait_to_ask``                 before it takes a lock. Otherwise a node that only fails to join would grant itself
+                                what its cluster has granted to another node.
 ==============================  ======================================================================================
 """
 
@@ -50,7 +52,7 @@ from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import NotConnected
-from barrel_p2p.membership.joining.machine import GRACE
+from barrel_p2p.membership.joining.machine import GRACE, Joining
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.hyparview.events import Left, Notification, PeerDown, PeerUp
 from barrel_p2p.overlay.service import Overlay
@@ -64,6 +66,7 @@ log = logging.getLogger("barrel_p2p.membership")
 SETTLE_S: Final = 2 * GRACE  # A node whose contacts answer has joined by then.
 FIRST_LEASES_S: Final = 5.0  # A new neighbour that answers sends the leases of all members well within this time.
 LATE_JOIN_S: Final = 3.0  # A copy or a node that ends waits this long for the join.
+NO_EXCLUSION: Final = "nothing would keep others from the same lock, name or leadership"
 
 
 class JoinState(Enum):
@@ -78,7 +81,7 @@ class JoinStatus(PeerListener):
     """The state of one node, with one wait and one list of watchers.
 
     Args:
-        is_ready: Whether a member has looked for all its contacts.
+        search: The search of a member for its contacts.
         join: Joins a cluster through a connected member.
 
     Attributes:
@@ -95,14 +98,14 @@ class JoinStatus(PeerListener):
         kernel: Kernel,
         overlay: Overlay,
         membership: Membership,
-        is_ready: Callable[[], bool],
+        search: Joining,
         join: Callable[[Atom], Awaitable[None]],
     ) -> None:
         self._kernel = kernel
         self._overlay = overlay
         self._membership = membership
         self._table = membership.table
-        self._is_ready = is_ready
+        self._search = search
         self._join = join
         self.state = JoinState.JOINING if kernel.options.contact_nodes else JoinState.STANDALONE
         self.is_attached = False
@@ -110,7 +113,7 @@ class JoinStatus(PeerListener):
         self.has_had_neighbour = False
         self.isolations = 0
         self.is_stopped = False
-        self._has_met_member = self._has_left = False
+        self._has_left = False
         self._may_join_by_use = kernel.is_client and not (kernel.options.contact_nodes or kernel.carrier.is_command)
         self._is_used = False
         self._joining: asyncio.Task[None] | None = None  # of a client without contacts, until it has the leases
@@ -152,6 +155,12 @@ class JoinStatus(PeerListener):
         return any(self._table.has_other_members or not self._table[peer].is_client for peer in self._overlay.linked)
 
     @property
+    def is_only_member(self) -> bool:
+        """Whether this member has no contact but itself, and neither knows nor remembers another member."""
+        is_known = self._overlay.active or self._table.has_other_members
+        return self._search.ready and not (self._kernel.is_client or is_known or self._search.expects_members)
+
+    @property
     def may_be_first(self) -> bool:
         """Whether the node is one of its own contacts, and so may begin its cluster."""
         return self._kernel.name in self._kernel.options.contact_nodes
@@ -188,6 +197,45 @@ class JoinStatus(PeerListener):
             await self.wait(
                 lambda: not self.awaits_cluster or (with_any_member and self._table.has_other_members), timeout
             )
+
+    # --- locks --------------------------------------------------------------------------------------------------------
+
+    @property
+    def can_ask(self) -> bool:
+        """Whether a request for a lock reaches a cluster. A client needs a connection to a member."""
+        return bool(self.connected_members()) if self._kernel.is_client else self.is_attached
+
+    @property
+    def is_seeking(self) -> bool:
+        """Whether the node can't ask a cluster yet, but looks for one."""
+        has_left_for_good = self._kernel.is_client and self._has_left and not self._kernel.options.contact_nodes
+        return not (self.can_ask or self.is_stopped or self.is_standalone_client or has_left_for_good)
+
+    async def wait_to_ask(self) -> None:
+        """Wait until ``can_ask``. Raises NotConnected if the node stops, or is a client that looks for no cluster.
+
+        A client that has only connected joins first. Otherwise it would ask only the members that it happens to know.
+        """
+        await self.use_and_wait()
+        await self.wait(lambda: not self.is_seeking)
+        if self.can_ask:
+            return
+        if self.is_stopped:
+            await raise_next_turn(NotConnected(f"{self._kernel.name} has stopped before it has found its cluster"))
+        await raise_next_turn(self.no_cluster(NO_EXCLUSION))
+
+    def prepare_candidacy(self) -> None:
+        """Let a client that has only connected join, because no member would hear of its candidate.
+
+        Raises:
+            NotConnected: This node is a client without contacts or connections.
+        """
+        if not (self.is_attached or self.is_stopped):
+            self.require(NO_EXCLUSION)
+
+    def reasons_not_to_ask(self) -> list[str]:
+        """For the text of a timeout. A member's readiness has its own reasons."""
+        return ["this client reaches no member of its cluster"] if self._kernel.is_client and not self.can_ask else []
 
     # --- the join of a client that has only connected -----------------------------------------------------------------
 
@@ -283,7 +331,6 @@ class JoinStatus(PeerListener):
         is_first = isinstance(what, PeerUp) and not self.has_had_neighbour
         if isinstance(what, PeerUp):
             self.has_had_neighbour = True
-            self._has_met_member |= not what.is_client
             self._has_left = False
         elif isinstance(what, Left):
             self._has_left = True
@@ -307,9 +354,9 @@ class JoinStatus(PeerListener):
             return JoinState.LEFT
         if self._kernel.is_client:
             return self._state_of_client()
-        if not self._is_ready():
+        if not self._search.ready:
             return JoinState.JOINING
-        return JoinState.JOINED if self._has_met_member else JoinState.STANDALONE
+        return JoinState.JOINED if self.has_had_neighbour else JoinState.STANDALONE
 
     def _state_of_client(self) -> JoinState:
         if self._joining is not None:
@@ -321,7 +368,7 @@ class JoinStatus(PeerListener):
         return JoinState.STANDALONE
 
     def _is_attached_now(self) -> bool:
-        if not self._kernel.is_client and (self.is_attached or self._is_ready()):
+        if not self._kernel.is_client and (self.is_attached or self._search.ready):
             return True
         channels = self._kernel.channels.values()
         return self._table.has_other_members or any(keeps_locks(each) and not each.is_python for each in channels)
