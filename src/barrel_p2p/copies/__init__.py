@@ -5,7 +5,7 @@ No copy is the master, and any of them may end. So each feature with replicated 
 
 1. A new copy has *caught up* when it has merged what the other copies have. Until then, a missing entry is unknown,
    and not absent.
-2. A copy ends only after another node has its writes. ``delivery`` says who hears of it if that fails.
+2. A copy ends only after another node has its writes. ``service`` says who hears of it if that fails.
 
 Both wait for the node's join, which ``membership/joining/status.py`` reports. A feature describes its replica with a
 ``sharing.Copy``, and gives that to ``Copies.open``. ``user_replica.py`` is the shortest example. An open copy gets the
@@ -19,7 +19,7 @@ A copy that only some nodes have is listed under its name. One that every member
 ``holders``        is the table of the nodes that have each copy. ``sharing`` keeps this node's rows.
 ``sources``        chooses the nodes that a new copy must merge, and ``syncing`` merges them.
 ``first_copy``     does that for services and groups, whose entries end with their owner, and so need no delivery.
-``delivery``       keeps an ended copy until ``hand_over`` has found a node that takes its writes.
+``hand_over``      finds a node that takes the writes of a copy that ends.
 ``user_replica``   is the public class for a program's own CRDT.
 =================  ===================================================================================================
 """

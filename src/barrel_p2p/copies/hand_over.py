@@ -13,15 +13,13 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any, Final
 
-from barrel_p2p.copies.holders import HOLDERS, Everywhere, Holders, Name
+from barrel_p2p.copies.holders import Everywhere, Name
 from barrel_p2p.copies.sharing import Copy, Storage
 from barrel_p2p.copies.syncing import Syncing
-from barrel_p2p.distribution.kernel import Kernel
-from barrel_p2p.membership.joining.status import JoinStatus
-from barrel_p2p.membership.service import Membership
+from barrel_p2p.distribution.context import ServiceContext
+from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication.driver import STOP_PEER_TIMEOUT_S, ReplicaDriver
-from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom
@@ -33,22 +31,12 @@ ROUNDS: Final = 2  # The first one exchanges what differs, and the second one fi
 class HandOver:
     """The last deliveries of one node's copies."""
 
-    def __init__(
-        self,
-        kernel: Kernel,
-        overlay: Overlay,
-        replication: Replication,
-        membership: Membership,
-        status: JoinStatus,
-        holders: Holders,
-        syncing: Syncing,
-    ) -> None:
-        self._kernel = kernel
+    def __init__(self, context: ServiceContext, overlay: Overlay, table: MembershipTable, syncing: Syncing) -> None:
+        self._context = context
         self._overlay = overlay
-        self._replication = replication
-        self._table = membership.table
-        self._status = status
-        self._holders = holders
+        self._table = table
+        self._status = syncing.status
+        self._holders = syncing.holders
         self._syncing = syncing
 
     async def run(self, name: Name, copy: Copy) -> str | None:
@@ -61,30 +49,27 @@ class HandOver:
         may_know_more = replica.machine.may_know_more
         since = replica.begin_hand_over()
         failure = None
-        if since is not None:
-            failure = await self._deliver(name, copy, since, given_up, awaited_cluster=awaited_cluster)
-        elif may_know_more:
-            await self._pass_on(name, replica)
+        if since is None:
+            if may_know_more:
+                await self._pass_on(name, replica)
+        elif awaited_cluster and not (self._holders.of(name) or self._overlay.linked):
+            failure = NOT_JOINED
+        else:
+            failure = await self._deliver(name, copy, since, given_up)
         silent = await replica.finish_copies(self._syncing.sources.is_near)
         if silent is not None:
             return f"{silent} doesn't answer"
         return failure
 
     async def _learn_holders(self, name: Name, *, awaited_cluster: bool) -> None:
-        if not await self._status.join_late() and self._status.awaits_cluster:
+        if not await self._status.join_late():
             return
         with suppress(TimeoutError):
-            async with self._kernel.timeout(STOP_PEER_TIMEOUT_S):
-                await self._read_holders(name, awaited_cluster=awaited_cluster)
-                while self._status.awaits_cluster and not self._overlay.linked and await self._status.join_late():
+            async with self._context.timeout(STOP_PEER_TIMEOUT_S):
+                await self._syncing.read_holders(name, needs_all=awaited_cluster)
+                while not self._overlay.linked and await self._status.join_late():
                     # Another newcomer has taken the neighbour away.
-                    await self._read_holders(name, awaited_cluster=True)
-
-    async def _read_holders(self, name: Name, *, awaited_cluster: bool) -> None:
-        await self._replication.filled(HOLDERS)
-        # Even a node that has joined may know the holders before their leases.
-        if self._overlay.linked and (awaited_cluster or not self._holders.of(name)):
-            await self._syncing.await_leases(name)
+                    await self._syncing.read_holders(name, needs_all=True)
 
     async def _compare(self, name: Everywhere, replica: ReplicaDriver) -> Atom | None:
         """Compare with one peer, and return it if it has fallen silent.
@@ -104,17 +89,13 @@ class HandOver:
                 break
         return None
 
-    async def _deliver(
-        self, name: Name, copy: Copy, since: int, given_up: Atom | None, *, awaited_cluster: bool
-    ) -> str | None:
+    async def _deliver(self, name: Name, copy: Copy, since: int, given_up: Atom | None) -> str | None:
         """Offer the writes to one peer after the other. Return None if one may have them, and otherwise the reason.
 
         Known holders come first, and then the neighbours whose copies are unknown. Only a holder that has not been
         given up is worth a dial. The wait for a peer ends when it falls silent, unless no better one is left.
         """
         holders = self._receivers(name)
-        if awaited_cluster and not (holders or self._overlay.linked):
-            return NOT_JOINED
         peers = list(dict.fromkeys([*holders, *filter(self._holders.is_unknown, self._overlay.linked)]))
         may_have_arrived = False
         for peer in peers:
@@ -133,7 +114,7 @@ class HandOver:
         if silent := [*self._holders.of(name), *self._holders.lost(name)]:
             return f"it can't reach {silent[0]}"
         if not self._overlay.responsive:  # A member that is alone may be all of its cluster.
-            return "it reaches no member. Check its contact_nodes" if self._kernel.is_client else None
+            return "it reaches no member. Check its contact_nodes" if self._context.is_client else None
         is_in_vain = copy.storage is Storage.MEMORY and copy.replica.machine.has_unshared_writes
         return "no other node has it open" if is_in_vain else None
 
@@ -150,7 +131,7 @@ class HandOver:
 
     def _lists_no_maps(self, peer: Atom) -> bool:
         """An Erlang node doesn't say which maps it has open."""
-        channel = self._kernel.channel(peer)
+        channel = self._context.channel(peer)
         return channel is not None and not channel.is_python
 
     async def _pass_on(self, name: Name, replica: ReplicaDriver) -> None:

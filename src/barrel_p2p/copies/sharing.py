@@ -13,7 +13,7 @@ from typing import Any, Final, Protocol
 
 from msgspec import Struct
 
-from barrel_p2p.copies.holders import Everywhere, Holders, Name, partners
+from barrel_p2p.copies.holders import Holders, Name, partners
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.owned_map import EntryChanged
@@ -90,32 +90,26 @@ class Sharing:
         self._node = context.name
         self._table = membership.table
         self._timers = Timers(context)  # by name
-        self.copies: dict[Name, Copy] = {}
+        self._copies: dict[Name, Copy] = {}
         self.holders = Holders(context, overlay, membership, self._holders_changed)
         membership.watch(OnLease(self._lease_changed))
 
     def add(self, name: Name, copy: Copy) -> None:
-        self.copies[name] = copy
-        if not isinstance(name, Everywhere):
-            self.holders.add(name, copy.ttl_ms)
+        self._copies[name] = copy
+        self.holders.add(name, copy.ttl_ms)
 
     def remove(self, name: Name) -> None:
-        if self.copies.pop(name, None) is not None and not isinstance(name, Everywhere):
+        if self._copies.pop(name, None) is not None:
             self._timers.cancel(name)
             self.holders.remove(name)
 
-    def stop(self) -> None:
-        for name in list(self.copies):
-            self.remove(name)
-
     def _lease_changed(self, what: NodeAlive | NodeDead) -> None:
-        for name in list(self.copies):
-            if not isinstance(name, Everywhere):
-                self._holder_changed(name, what.node)
+        for name in list(self._copies):
+            self._holder_changed(name, what.node)
 
     def _holders_changed(self, changes: Sequence[EntryChanged]) -> None:
         for change in changes:
-            if change.name in self.copies:
+            if change.name in self._copies:
                 self._holder_changed(change.name, change.node)
                 if change.node != self._node:
                     self._record_last_holder(change.name)
@@ -123,10 +117,10 @@ class Sharing:
     def _record_last_holder(self, name: Name) -> None:
         """If all other holders have closed their copies in order, the writes so far no longer count as unshared."""
         if not (self.holders.of(name) or self.holders.lost(name)):
-            self.copies[name].replica.machine.has_unshared_writes = False
+            self._copies[name].replica.machine.has_unshared_writes = False
 
     def _holder_changed(self, name: Name, node: Atom) -> None:
-        self.copies[name].replica.tell(HolderChanged(node))
+        self._copies[name].replica.tell(HolderChanged(node))
         self._timers.ensure(name, SETTLE_S, self._settle, name)
         for watcher in self.watchers:
             watcher(name, node)
@@ -137,7 +131,7 @@ class Sharing:
             self._warn_of_other_ttls(name)
 
     def _warn_of_other_ttls(self, name: Name) -> None:
-        ours = self.copies[name].ttl_ms
+        ours = self._copies[name].ttl_ms
         for node, theirs in self.holders.ttls(name).items():
             if theirs != ours:
                 text = (
@@ -150,4 +144,4 @@ class Sharing:
         """If all members have the replica, the overlay links the copies."""
         holders = self.holders.of(name)
         is_everywhere = {self._node, *holders}.issuperset(self._table.members())
-        self.copies[name].replica.tell(PartnersChanged([] if is_everywhere else partners(self._node, holders)))
+        self._copies[name].replica.tell(PartnersChanged([] if is_everywhere else partners(self._node, holders)))

@@ -100,7 +100,7 @@ class Syncing:
         self._membership = membership
         self._table = membership.table
         self.status: Final = status
-        self._holders = holders
+        self.holders: Final = holders
         self.sources: Final = Sources(kernel.name, overlay, membership.table, holders)
         self.news = asyncio.Event()
         self.caught_up_with_peers: WeakSet[ReplicaDriver] = WeakSet()
@@ -124,7 +124,7 @@ class Syncing:
                 case _Step.PAUSE:
                     await self._pause(progress, nodes)
                 case _Step.AWAIT_LEASES:
-                    await self.await_leases(name)
+                    await self._await_leases(name)
                     progress.knows_leases = True
                 case _Step.DONE:
                     self._finish(progress)
@@ -177,7 +177,7 @@ class Syncing:
 
         Near holders that are merged already are asked again. They may have caught up since, and then cover more.
         """
-        holders = self._holders.of(progress.name)
+        holders = self.holders.of(progress.name)
         candidates = dict.fromkeys([*untried, *holders])
         near = [node for node in candidates if self.sources.is_near(node) and node not in progress.failed]
         # A random choice spreads the work of many new copies. A known holder is the likeliest to cover the others.
@@ -229,9 +229,9 @@ class Syncing:
         before = ways()
         await wait_until(lambda: replica.is_closed or ways() != before, self.news, timeout)
 
-    async def await_leases(self, name: Name) -> None:
+    async def _await_leases(self, name: Name) -> None:
         """A newcomer may get the holders of a map before their leases, and must not take them for dead."""
-        if self._holders.lost(name):  # Some listed holders have no lease here.
+        if self.holders.lost(name):  # Some listed holders have no lease here.
             await self._replication.compared(STOP_PEER_TIMEOUT_S)
 
     def _finish(self, progress: _Progress) -> None:
@@ -239,7 +239,7 @@ class Syncing:
         half_copied = replica.machine.incomplete_from
         lost = [] if half_copied is None else [half_copied]
         if not self.sources.remaining_holders(name):
-            lost += self._holders.of(name) + self._holders.lost(name)
+            lost += self.holders.of(name) + self.holders.lost(name)
         if lost:
             log.warning("the map %s may lack entries, because the copy on %s is out of reach", name, lost[0])
         replica.tell(CaughtUp())
@@ -250,7 +250,7 @@ class Syncing:
 
     def is_alone(self, name: Name) -> bool:
         """Whether this node looks for nobody, is connected with nobody, and knows no other copy of a map."""
-        knows_copies = self.sources.of(name) or self._holders.of(name) or self._holders.lost(name)
+        knows_copies = self.sources.of(name) or self.holders.of(name) or self.holders.lost(name)
         return not self.status.awaits_cluster and not self._kernel.channels and not knows_copies
 
     # --- one member, for a flush or a command -------------------------------------------------------------------------
@@ -258,19 +258,23 @@ class Syncing:
     async def learn_holders(self, name: Atom, replica: ReplicaDriver) -> None:
         """Wait until ``sources.members`` can be trusted, or the replica is closed."""
         await wait_until(lambda: not self.status.awaits_cluster or replica.is_closed, self.news)
+        await self.read_holders(name)
+
+    async def read_holders(self, name: Name, *, needs_all: bool = False) -> None:
+        """Wait for the neighbours' table of holders. One living holder is enough, unless the caller ``needs_all``."""
         await self._replication.filled(HOLDERS)
-        if not self._holders.of(name):
-            await self.await_leases(name)
+        if needs_all or not self.holders.of(name):
+            await self._await_leases(name)
 
     def ttl_on(self, member: Atom, name: Atom) -> int | None:
-        return self._holders.ttls(name).get(member)
+        return self.holders.ttls(name).get(member)
 
     def longest_ttl(self, name: Atom) -> int | None:
-        return self._holders.longest_ttl(name)
+        return self.holders.longest_ttl(name)
 
     async def pull_from_longer_lived(self, name: Atom, replica: ReplicaDriver, ttl_ms: int) -> None:
         """Merge the copy of each member whose keys last longer than ``ttl_ms``."""
-        for member, theirs in self._holders.ttls(name).items():
+        for member, theirs in self.holders.ttls(name).items():
             if theirs is None or theirs > ttl_ms:
                 await pull(self._membership, replica, member)
 

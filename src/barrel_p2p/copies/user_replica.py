@@ -44,7 +44,7 @@ class UserReplicas:
             self._open[name]._continue_with(state, notify, anti_entropy_ms)
         else:
             check_anti_entropy(anti_entropy_ms)
-            undelivered = self._copies.delivery.take_back(number)
+            undelivered = self._copies.take_back(number)
             opened = Replica(self._context, self._replication, self._close, name, state, notify, anti_entropy_ms)
             self._open[name] = opened
             self._copies.open(number, opened._as_copy())

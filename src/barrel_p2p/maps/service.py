@@ -189,7 +189,7 @@ class MapsService(NodeService):
                 yield from file.load()
                 if isinstance(self._stored, set):
                     self._stored.add(stored_name(name))
-            undelivered = list(self._copies.delivery.take_back(name))
+            undelivered = list(self._copies.take_back(name))
             opened = ReplicatedMap(
                 self._context,
                 name,

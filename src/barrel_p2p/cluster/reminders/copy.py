@@ -309,12 +309,7 @@ class Copy(NodeService):
                 await self.file.settled()
         self._announce()
         self._timers.close()
-        copy = self._copies.sharing.copies.get(NAME)
-        try:
-            if copy is not None and copy.owes_writes:
-                await self._copies.delivery.deliver(NAME, copy, DELIVERY_TIMEOUT_S, "stops")
-        finally:
-            self._copies.close(NAME, delivers=False)
+        await self._copies.end(NAME, DELIVERY_TIMEOUT_S)
 
     def compare(self) -> bool:
         """Compare with the oldest neighbour, and exchange vectors. False if there is no neighbour that can."""

@@ -18,8 +18,7 @@ from msgspec import Struct
 
 from barrel_p2p.cluster.election.locks import Locks
 from barrel_p2p.cluster.reminders.service import RemindersService
-from barrel_p2p.copies.delivery import DRAIN_S
-from barrel_p2p.copies.service import Copies
+from barrel_p2p.copies.service import DRAIN_S, Copies
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.entities.options import DEFAULTS
