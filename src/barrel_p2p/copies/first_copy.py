@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from contextvars import Context
 
-from barrel_p2p.copies.syncing import CATCH_UP_S
+from barrel_p2p.copies.syncing import CATCH_UP_S, await_shown
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService, ServiceContext
@@ -29,7 +29,6 @@ from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.replica import ANTI_ENTROPY_S
 from barrel_p2p.replication.service import Replication
-from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.types import Atom
 
@@ -199,14 +198,4 @@ class FirstCopy(PeerListener, NodeService):
         return "failed" not in outcomes and "absent" not in outcomes
 
     async def _shown(self) -> None:
-        """An entry that has overtaken the lease of its node shows only after deferred work. This queues behind it."""
-        done: asyncio.Future[None] = self._context.runtime.loop.create_future()
-
-        def has_more() -> bool:
-            if not (self._membership.is_reporting or any(entries.is_reviewing for entries, _ in self._tables)):
-                set_result(done, None)
-            return not done.done()
-
-        if has_more():
-            self._context.defer(has_more)
-            await done
+        await await_shown(self._context, self._membership, [entries for entries, _ in self._tables])

@@ -66,10 +66,10 @@ class HandOver:
             return
         with suppress(TimeoutError):
             async with self._context.timeout(STOP_PEER_TIMEOUT_S):
-                await self._syncing.read_holders(name, needs_all=awaited_cluster)
+                await self._syncing.read_holders(name, is_newcomer=awaited_cluster)
                 while not self._overlay.linked and await self._status.join_late():
                     # Another newcomer has taken the neighbour away.
-                    await self._syncing.read_holders(name, needs_all=True)
+                    await self._syncing.read_holders(name, is_newcomer=True)
 
     async def _compare(self, name: Everywhere, replica: ReplicaDriver) -> Atom | None:
         """Compare with one peer, and return it if it has fallen silent.

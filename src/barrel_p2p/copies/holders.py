@@ -57,7 +57,7 @@ class Holders:
         self._context = context
         self._overlay = overlay
         self._table = membership.table
-        self._entries, self._replica = membership.open_table(
+        self.entries, self._replica = membership.open_table(
             HOLDERS,
             self._changed,
             is_name=lambda name: type(name) in (Atom, int),
@@ -96,16 +96,16 @@ class Holders:
         if isinstance(name, Everywhere):  # A new neighbour is known before its lease.
             members = dict.fromkeys([*self._overlay.active, *self._table.members()])
             return [node for node in members if node != self._context.name]
-        return [entry.key[1] for entry in self._entries.shown(name) if entry.node != self._context.name]
+        return [entry.key[1] for entry in self.entries.shown(name) if entry.node != self._context.name]
 
     def has_open(self, node: Atom, name: Name) -> bool:
         """Whether the incarnation of a node that has the lease is known to have a map open."""
-        entry = self._entries.state.map.entry((name, node))
+        entry = self.entries.state.map.entry((name, node))
         return entry is not None and _parts_of(entry.value)[0] == self._table[node].lease_creation
 
     def ttls(self, name: Name) -> dict[Atom, int | None]:
         """The ``ttl_ms`` of each living member that has a map open."""
-        ttls = {entry.key[1]: _parts_of(entry.value)[1] for entry in self._entries.shown(name)}
+        ttls = {entry.key[1]: _parts_of(entry.value)[1] for entry in self.entries.shown(name)}
         return {node: ttl_ms for node, ttl_ms in ttls.items() if not self._table[node].is_client}
 
     def longest_ttl(self, name: Name) -> int | None:
@@ -116,13 +116,13 @@ class Holders:
         """The members that had a map open when they died or were cut off."""
         if isinstance(name, Everywhere):
             return []
-        dead = [node for node in self._entries.hidden_nodes() if name in self._entries.of_node(node)]
+        dead = [node for node in self.entries.hidden_nodes() if name in self.entries.of_node(node)]
         return [node for node in dead if not self._table[node].is_client and self._table[node].state is not State.ENDED]
 
     def is_unknown(self, node: Atom) -> bool:
         """Whether a node may have other maps than the table says."""
-        entry = self._entries.state.map.entry((COUNT, node))
-        return entry is None or entry.value != (self._table[node].creation, len(self._entries.of_node(node)) - 1)
+        entry = self.entries.state.map.entry((COUNT, node))
+        return entry is None or entry.value != (self._table[node].creation, len(self.entries.of_node(node)) - 1)
 
 
 def _parts_of(value: Any) -> tuple[Any, int | None]:

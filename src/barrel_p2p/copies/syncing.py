@@ -29,6 +29,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Sequence
 from contextlib import AbstractContextManager, suppress
 from enum import Enum, auto
 from typing import Final
@@ -38,9 +39,11 @@ from msgspec import Struct, field
 
 from barrel_p2p.copies.holders import HOLDERS, Holders, Name
 from barrel_p2p.copies.sources import Sources
+from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.membership.joining.status import JoinStatus
+from barrel_p2p.membership.owned_map import OwnedMap
 from barrel_p2p.membership.pulling import pull
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.service import Overlay
@@ -48,6 +51,7 @@ from barrel_p2p.replication.driver import STOP_PEER_TIMEOUT_S, ReplicaDriver
 from barrel_p2p.replication.replica_events import CaughtUp, CopiesMerged, MapPulled, Outcome
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.backoff import Backoff
+from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom
 
@@ -253,18 +257,21 @@ class Syncing:
         knows_copies = self.sources.of(name) or self.holders.of(name) or self.holders.lost(name)
         return not self.status.awaits_cluster and not self._kernel.channels and not knows_copies
 
-    # --- one member, for a flush or a command -------------------------------------------------------------------------
+    # --- one member, for a flush, a command or an end -----------------------------------------------------------------
 
     async def learn_holders(self, name: Atom, replica: ReplicaDriver) -> None:
         """Wait until ``sources.members`` can be trusted, or the replica is closed."""
         await wait_until(lambda: not self.status.awaits_cluster or replica.is_closed, self.news)
-        await self.read_holders(name)
-
-    async def read_holders(self, name: Name, *, needs_all: bool = False) -> None:
-        """Wait for the neighbours' table of holders. One living holder is enough, unless the caller ``needs_all``."""
         await self._replication.filled(HOLDERS)
-        if needs_all or not self.holders.of(name):
+        if not self.holders.of(name):
             await self._await_leases(name)
+
+    async def read_holders(self, name: Name, *, is_newcomer: bool) -> None:
+        """For a copy that ends. Only a newcomer waits for leases, because that takes an answer of each neighbour."""
+        await self._replication.filled(HOLDERS)
+        if is_newcomer:
+            await self._await_leases(name)
+        await await_shown(self._kernel, self._membership, [self.holders.entries])
 
     def ttl_on(self, member: Atom, name: Atom) -> int | None:
         return self.holders.ttls(name).get(member)
@@ -288,3 +295,17 @@ class Syncing:
             if await pull(self._membership, replica, member) not in ("failed", "absent"):
                 return member
         return None
+
+
+async def await_shown(context: ServiceContext, membership: Membership, tables: Sequence[OwnedMap]) -> None:
+    """Leases that have arrived, and the entries of their nodes, show only after deferred work. Queue behind it."""
+    done: asyncio.Future[None] = context.runtime.loop.create_future()
+
+    def has_more() -> bool:
+        if not (membership.is_reporting or any(entries.is_reviewing for entries in tables)):
+            set_result(done, None)
+        return not done.done()
+
+    if has_more():
+        context.defer(has_more)
+        await done

@@ -4,7 +4,9 @@ import asyncio
 
 import pytest
 
-from barrel_p2p import NotConnected, NotSynced, cast, via
+from barrel_p2p import FlushError, NotConnected, NotSynced, cast, receive, spawn, via
+from barrel_p2p.copies.service import DRAIN_S
+from barrel_p2p.membership.joining.status import LATE_JOIN_S
 from guarantees.lifetime.effects import POOL, Recorder
 from harness.logs import warnings_of
 from harness.replication.orders import opener, orders, write_and_flush
@@ -97,6 +99,26 @@ async def test_the_end_of_a_client_waits_for_no_confirmed_write(world):
     assert world.now - began < 1
 
 
+@pytest.mark.parametrize("returns", [False, True])
+@story
+async def test_an_ending_client_waits_for_the_restart_of_its_last_member(world, returns):
+    """After ``open``, the first comparison finds the copies equal. Only the member's receipt is missing then."""
+    (member,) = await world.cluster(1, opener())
+    client = await world.client(contact_nodes=[member.name])
+    await client.run(lambda: orders(client).update(tea=3))
+    await asyncio.sleep(0.5)
+    member.kill()
+    began = world.now
+    stopping = asyncio.create_task(client.stop())
+    if returns:
+        await asyncio.sleep(8)
+        await member.restart()
+    await stopping
+    assert world.now - began < LATE_JOIN_S + DRAIN_S + 1
+    assert isinstance(client.loss, FlushError) != returns
+    assert not returns or orders(member)["tea"] == 3
+
+
 @pytest.mark.parametrize("lifetime", [0, 200])
 @story
 async def test_a_client_hears_of_a_full_disk_however_long_it_lives(world, lifetime):
@@ -118,6 +140,63 @@ async def test_the_end_of_a_client_repeats_no_error_of_a_flush(world, writes_aga
         await client.run(lambda: orders(client).update(jam=1))
     await client.stop()
     assert (client.loss is not None) == writes_again
+
+
+# --- the writes of a member -------------------------------------------------------------------------------------------
+
+
+@pytest.mark.slow
+@story
+async def test_a_newcomer_that_stops_at_once_takes_no_holder_for_dead(world):
+    """Its service delays its stop by a round trip. The leases have just arrived then, and show one after the other."""
+    members = await world.cluster(5, lambda node: node.maps.open(node.name))
+    await asyncio.sleep(10)  # Fresh entries show without a lease.
+
+    def program(node):
+        node.registry.register("job", spawn(receive))
+        for member in members:
+            node.maps.open(member.name)[str(node.name)] = "done"
+
+    for number in range(4):
+        job = await world.start(f"job{number}", program, contact_nodes=[members[0].name])
+        await job.stop()
+    assert [len(member.node.maps.open(member.name)) for member in members] == [4] * 5
+    assert not warnings_of(world, "may lack")
+
+
+@pytest.mark.parametrize("has_living_holder", [False, True])
+@story
+async def test_a_stop_beside_a_dead_holder_and_a_frozen_neighbour_waits_for_neither(world, has_living_holder):
+    writer, living, dead, frozen = await world.cluster(4)
+    for host in [writer, dead] + [living] * has_living_holder:
+        await host.run(orders, host)
+    await asyncio.sleep(2)
+    dead.kill()
+    await world.until(lambda: dead.name not in writer.node.members())
+    frozen.freeze(100)
+    await writer.run(lambda: orders(writer).update(tea=3))
+    began = world.now
+    await writer.stop()
+    assert world.now - began < 1
+    assert bool(warnings_of(world, "may lack")) != has_living_holder
+
+
+@pytest.mark.parametrize("joins", [False, True])
+@story
+async def test_a_removal_before_the_join_is_a_write_although_it_leaves_the_copy_empty(world, joins):
+    """The removal is later than the value of the cluster, and so replaces it."""
+    (member,) = await world.cluster(1, lambda node: node.maps.open("orders").update(tea=1))
+    await asyncio.sleep(1)  # more than the clocks differ
+    job = world.host("job")
+    world.cut(job, member)
+    await job.start(lambda node: node.maps.open("orders").update(tea=3), contact_nodes=[member.name])
+    await job.run(orders(job).discard, "tea")
+    if joins:
+        world.heal()
+        await world.until(lambda: job.node.ready)
+    await job.stop()
+    assert ("tea" not in orders(member)) == joins
+    assert isinstance(job.loss, NotConnected) != joins
 
 
 # --- a lone member ----------------------------------------------------------------------------------------------------
