@@ -43,11 +43,12 @@ impl Sqlite {
         checked(py, py.detach(|| self.0.begin_scan(sql)))
     }
 
-    /// Keeps the GIL, because a thread would wait for it again after each row.
-    fn next_row<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyTuple>>> {
-        checked(py, self.0.next_row())?
+    /// Many rows at a time, because a thread must wait for the GIL after each call.
+    fn next_rows<'py>(&self, py: Python<'py>) -> PyResult<Vec<Bound<'py, PyTuple>>> {
+        checked(py, py.detach(|| self.0.next_rows()))?
+            .into_iter()
             .map(|values| row(py, values))
-            .transpose()
+            .collect()
     }
 
     fn end_scan(&self) {

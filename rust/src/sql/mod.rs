@@ -13,6 +13,8 @@ pub use rusqlite::types::Value;
 
 /// More than the different statements of any store.
 const CACHED_STATEMENTS: usize = 32;
+/// A batch of a scan ends with the row that takes it beyond this size in memory.
+const SCAN_BYTES: usize = 256 << 10;
 
 /// A statement, which runs once for each list of parameters.
 pub struct Statement {
@@ -58,11 +60,46 @@ struct Open {
 // SAFETY: the scan moves only together with its connection, and a connection may move between threads.
 unsafe impl Send for Open {}
 
-/// A query whose rows are read one by one.
+/// A query whose rows are read in batches.
 struct Scan {
+    /// It has ended the last batch, and comes in place of the next one.
+    failure: Option<rusqlite::Error>,
     /// Borrows the statement, so it must be dropped first.
     rows: Rows<'static>,
     _statement: Box<rusqlite::Statement<'static>>,
+}
+
+impl Scan {
+    fn next_rows(&mut self) -> rusqlite::Result<Vec<Vec<Value>>> {
+        let mut batch = Vec::new();
+        if self.failure.is_none() {
+            self.failure = self.fill(&mut batch).err();
+        }
+        if batch.is_empty() {
+            return self.failure.take().map_or(Ok(batch), Err);
+        }
+        Ok(batch)
+    }
+
+    fn fill(&mut self, batch: &mut Vec<Vec<Value>>) -> rusqlite::Result<()> {
+        let mut bytes = 0;
+        while bytes < SCAN_BYTES {
+            let Some(row) = self.rows.next()? else { break };
+            let row = values(row)?;
+            bytes += row.iter().map(size).sum::<usize>();
+            batch.push(row);
+        }
+        Ok(())
+    }
+}
+
+fn size(value: &Value) -> usize {
+    let content = match value {
+        Value::Text(text) => text.len(),
+        Value::Blob(bytes) => bytes.len(),
+        _ => 0,
+    };
+    size_of::<Value>() + content
 }
 
 impl Database {
@@ -97,7 +134,7 @@ impl Database {
         })
     }
 
-    /// Begins a query for `next_row`, and ends the one before it.
+    /// Begins a query for `next_rows`, and ends the one before it.
     pub fn begin_scan(&self, sql: &str) -> Result<(), Error> {
         self.with(|open| {
             open.scan = None;
@@ -108,6 +145,7 @@ impl Database {
             let mut statement = Box::new(connection.prepare(sql)?);
             let rows = unsafe { NonNull::from(&mut *statement).as_mut() }.query([])?;
             open.scan = Some(Scan {
+                failure: None,
                 rows,
                 _statement: statement,
             });
@@ -115,10 +153,11 @@ impl Database {
         })
     }
 
-    pub fn next_row(&self) -> Result<Option<Vec<Value>>, Error> {
+    /// Returns no rows at the end. All rows before a damaged one come before its error.
+    pub fn next_rows(&self) -> Result<Vec<Vec<Value>>, Error> {
         self.with(|open| match &mut open.scan {
-            Some(scan) => scan.rows.next()?.map(values).transpose(),
-            None => Ok(None),
+            Some(scan) => scan.next_rows(),
+            None => Ok(Vec::new()),
         })
     }
 

@@ -89,7 +89,8 @@ class Database:
         """Yield the rows of a long query. Only one scan may be under way."""
         self.native.begin_scan(sql)
         try:
-            yield from iter(self.native.next_row, None)
+            while rows := self.native.next_rows():
+                yield from rows
         finally:
             self.native.end_scan()
 

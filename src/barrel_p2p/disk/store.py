@@ -196,11 +196,6 @@ class Store:
         except SqlError as error:
             raise self._failed("read", error) from None
 
-    def prefetch(self) -> None:
-        """Read all rows into the cache of the system without the GIL, which ``rows`` holds while it waits."""
-        with contextlib.suppress(SqlError):  # ``rows`` meets the same error, and reports it.
-            self._database.execute("SELECT length(max(data)) FROM rows")
-
     def get(self, row: bytes) -> bytes | None:
         """Return the data of a row. None: there is no such row.
 

@@ -141,7 +141,6 @@ class MapFile:
         misplaced: dict[bytes, Hashable] = {}  # the ``term_key`` of each row that has another id than ``_row`` gives
         rest = store.rows()
         try:
-            yield from self._off_loop(store.prefetch)
             while True:
                 rows, damage = yield from self._off_loop(_next_rows, rest)
                 for some in batched(rows, ROWS_AT_ONCE):
