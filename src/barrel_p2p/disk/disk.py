@@ -7,18 +7,18 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 from weakref import WeakSet
 
 from barrel_p2p.disk.checkpoints import Checkpoints
 from barrel_p2p.disk.directory import LOCK_FILE
-from barrel_p2p.disk.formats import Format
-from barrel_p2p.disk.names import exists_in_any_case, name_clash, refusal, require_distinct, taken_for
+from barrel_p2p.disk.formats import Format, version_of
+from barrel_p2p.disk.names import exists_in_any_case, name_clash, require_distinct
 from barrel_p2p.disk.presence import Presence
 from barrel_p2p.disk.reserve import Reserve
 from barrel_p2p.disk.store import Store, delete_files, files_set_aside
-from barrel_p2p.disk.worker import LocalWorker, Worker
-from barrel_p2p.support.executors import OrderedExecutor
+from barrel_p2p.disk.worker import LocalWorker, Result, Worker
+from barrel_p2p.support.executors import OrderedExecutor, in_own_thread
 from barrel_p2p.support.threads import make_way
 
 WATCH_S: Final = 1.0  # The interval of the check that the open files still exist.
@@ -27,8 +27,11 @@ WATCH_S: Final = 1.0  # The interval of the check that the open files still exis
 class Disk(Protocol):
     """The stores of one node. A name is a path within the data directory, such as ``maps/prices.db``.
 
-    A name that can't have a file of its own (see ``names``) has no store, and ``open`` and ``refuse_later`` refuse it.
+    A name that can't have a file of its own (see ``names``) has no store, and ``open`` refuses it.
+    The methods that take a name wait for the disk. The event loop asks a ``Listing`` instead.
     """
+
+    directory: Path
 
     def open(self, name: str, kind: Format) -> Store:
         """Open or create a store. Raises as ``Store.open`` does."""
@@ -36,11 +39,11 @@ class Disk(Protocol):
     def keep_reserve(self, store: Store) -> None:
         """Give a store that stays open the means to recover from a full disk, see ``reserve``."""
 
-    def refuse_later(self, name: str, kind: Format) -> None:
-        """Raise ConfigError if a later release made the store. This doesn't create it."""
+    def version(self, name: str) -> int:
+        """Return the version of a store that is not open, or 0. Raises ConfigError if it can't be read."""
 
-    def is_earlier(self, name: str, kind: Format) -> bool:
-        """Return whether a store that is not open has an earlier version. Raises ConfigError if it can't be read."""
+    def ignores_case(self) -> bool:
+        """Whether names that differ only in case have one file. This waits for the disk."""
 
     def files_set_aside(self, name: str) -> list[Path]:
         """Return the damaged files that had this name."""
@@ -59,6 +62,9 @@ class Disk(Protocol):
     async def flush(self, store: Store) -> None:
         """Wait until the writes so far survive a power failure. Raises OSError."""
 
+    async def run_at_start(self, work: Callable[..., Result], *args: Any) -> Result:
+        """Call a function that uses the disk, off the event loop. A cancellation waits for it."""
+
     def worker(self) -> Worker:
         """Return a new worker. A store that a worker has opened belongs to that worker."""
 
@@ -66,17 +72,14 @@ class Disk(Protocol):
         """Whether a store has found the disk full, and the last poll of ``watch`` has found no room."""
 
     def watch(self, changed: Callable[[str | None], None]) -> None:
-        """Refuse all writes while a file is gone, until ``close``. ``changed`` gets the reason, and None at its end."""
-
-    def close(self) -> None:
-        """Release the disk. All stores are closed."""
+        """Refuse all writes while a file is gone. ``changed`` gets the reason, and None at its end."""
 
 
 class LocalDisk:
     """The ``Disk`` of a real node."""
 
     def __init__(self, directory: Path) -> None:
-        self._directory = directory
+        self.directory = directory
         self._checkpoints = Checkpoints()
         self._reserve = Reserve(directory)
         self._presence = Presence()
@@ -86,45 +89,39 @@ class LocalDisk:
         self._workers: WeakSet[OrderedExecutor] = WeakSet()  # The thread of an executor keeps it alive.
         self._flusher = OrderedExecutor("barrel_p2p-flush")
         self._flushes: dict[Path, Future[None]] = {}  # the latest of each store
-        self._announced: dict[str, str] = {}  # the names that ``refuse_later`` has passed, by their lower case
 
     def open(self, name: str, kind: Format) -> Store:
-        require_distinct(self._directory / name)
-        return Store.open(self._directory / name, kind, self._checkpoints, self._presence)
+        require_distinct(self.directory / name)
+        return Store.open(self.directory / name, kind, self._checkpoints, self._presence)
 
     def keep_reserve(self, store: Store) -> None:
         self._reserve.take()
         store.reserve = self._reserve
 
-    def refuse_later(self, name: str, kind: Format) -> None:
-        path = self._directory / name
-        require_distinct(path)
-        first = self._announced.setdefault(name.lower(), name)  # a worker may not have created its file yet
-        if first != name and exists_in_any_case(self._directory / LOCK_FILE):
-            raise refusal(path, taken_for(Path(first).name))
-        kind.refuse_later(path)
+    def version(self, name: str) -> int:
+        return version_of(self.directory / name)
 
-    def is_earlier(self, name: str, kind: Format) -> bool:
-        return self._is_distinct(name) and kind.is_earlier(self._directory / name)
+    def ignores_case(self) -> bool:
+        return exists_in_any_case(self.directory / LOCK_FILE)
 
     def files_set_aside(self, name: str) -> list[Path]:
-        return files_set_aside(self._directory / name)
+        return files_set_aside(self.directory / name)
 
     def exists(self, name: str) -> bool:
-        return self._is_distinct(name) and (self._directory / name).exists()
+        return self._is_distinct(name) and (self.directory / name).exists()
 
     def names(self, folder: str) -> list[str]:
-        path = self._directory / folder
+        path = self.directory / folder
         return sorted(file.name for file in path.iterdir()) if path.exists() else []
 
     def touch(self, name: str) -> None:
-        (self._directory / name).touch(0o600)
+        (self.directory / name).touch(0o600)
 
     def delete(self, name: str) -> bool:
-        return self._is_distinct(name) and delete_files(self._directory / name)
+        return self._is_distinct(name) and delete_files(self.directory / name)
 
     def _is_distinct(self, name: str) -> bool:
-        return name_clash(self._directory / name) is None
+        return name_clash(self.directory / name) is None
 
     async def flush(self, store: Store) -> None:
         """Callers share a flush that has not begun, so each waits for at most two flushes of its store."""
@@ -134,6 +131,9 @@ class LocalDisk:
             self._flushes[store.path] = flush
             make_way(flush.done)
         await asyncio.shield(asyncio.wrap_future(flush))
+
+    async def run_at_start(self, work: Callable[..., Result], *args: Any) -> Result:
+        return await in_own_thread(work, *args)
 
     def worker(self) -> Worker:
         worker = LocalWorker()
@@ -164,12 +164,16 @@ class LocalDisk:
             if self._presence.loss != before:
                 changed(self._presence.loss)
 
-    def close(self) -> None:
+    async def close(self) -> None:
+        """Release the disk. All stores are closed."""
         if self._next_poll is not None:
             self._next_poll.cancel()
             self._next_poll = None
+        await in_own_thread(self._close, list(self._workers))
+
+    def _close(self, workers: list[OrderedExecutor]) -> None:
         self._watcher.shutdown()
-        for executor in list(self._workers):
+        for executor in workers:
             if executor.is_shut_down:  # An open worker belongs to a task of the program, such as a backup.
                 executor.shutdown()
         self._checkpoints.stop()

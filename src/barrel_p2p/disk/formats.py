@@ -32,25 +32,6 @@ class Format(Struct, frozen=True):
     content: str
     version: int
 
-    def refuse_later(self, path: Path) -> None:
-        """Check the version of a file that this process doesn't have open, without a change to the file.
-
-        Raises:
-            ConfigError: The file has a later version, or can't be read.
-        """
-        header = read_file(path, _USER_VERSION.stop)
-        if header is None or not header.startswith(_MAGIC):
-            return
-        self.check(path, int.from_bytes(header[_USER_VERSION], "big"))
-        self.check(path, _version_in_log(path))
-
-    def is_earlier(self, path: Path) -> bool:
-        """Whether there is a file of an earlier version. The same conditions hold as for ``refuse_later``."""
-        header = read_file(path, _USER_VERSION.stop)
-        if header is None or not header.startswith(_MAGIC):
-            return False
-        return 0 < max(int.from_bytes(header[_USER_VERSION], "big"), _version_in_log(path)) < self.version
-
     def check(self, path: Path, version: int) -> None:
         """Raise ConfigError if ``version``, which the file at ``path`` has, is later than this format."""
         if version > self.version:
@@ -59,6 +40,18 @@ class Format(Struct, frozen=True):
                 f"{self.content} up to version {self.version}. The file is unchanged. Upgrade this node. To stay on "
                 "this release, move the file out of the data directory: the node then has only what other nodes have"
             )
+
+
+def version_of(path: Path) -> int:
+    """The version of a file that this process doesn't have open, or 0. The file stays unchanged.
+
+    Raises:
+        ConfigError: The file can't be read.
+    """
+    header = read_file(path, _USER_VERSION.stop)
+    if header is None or not header.startswith(_MAGIC):
+        return 0
+    return max(int.from_bytes(header[_USER_VERSION], "big"), _version_in_log(path))
 
 
 def _version_in_log(path: Path) -> int:

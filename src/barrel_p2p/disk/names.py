@@ -14,6 +14,8 @@ from pathlib import Path
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.support.platform import filesystem
 
+RESERVED = "Windows reserves this file name"
+
 
 def require_distinct(path: Path) -> None:
     """Raise ConfigError unless the last part of ``path`` has a file of its own, or can get one."""
@@ -24,7 +26,7 @@ def require_distinct(path: Path) -> None:
 def name_clash(path: Path) -> str | None:
     """Say why the last part of ``path`` can't have a file of its own. None if it can."""
     if filesystem.is_reserved(path.name):
-        return "Windows reserves this file name"
+        return RESERVED
     if not exists_in_any_case(path):
         return None
     with contextlib.suppress(OSError):  # whoever opens the file reports that

@@ -28,7 +28,7 @@ from barrel_p2p.disk.checkpoints import Checkpoints
 from barrel_p2p.disk.database import BEGIN, BUSY_SECONDS, COMMIT, Code, Database, SqlError, Statement
 from barrel_p2p.disk.durable import DurableFile
 from barrel_p2p.disk.files import NO_SPACE, make_directory, remedy, stamped, unusable, write_error_in
-from barrel_p2p.disk.formats import Format
+from barrel_p2p.disk.formats import Format, version_of
 from barrel_p2p.disk.presence import Presence
 from barrel_p2p.disk.reserve import Reserve
 from barrel_p2p.disk.store_files import SUFFIXES, LocalFiles, StoreFiles
@@ -129,7 +129,7 @@ class Store:
     @classmethod
     def _open_or_replace(cls, path: Path, kind: Format, checkpoints: Checkpoints, presence: Presence) -> Store:
         make_directory(path.parent)
-        kind.refuse_later(path)
+        kind.check(path, version_of(path))
         try:
             return cls._open(path, kind, checkpoints, presence)
         except SqlError as error:
@@ -161,7 +161,7 @@ class Store:
         try:
             database = file.database
             (version,) = database.execute("PRAGMA user_version")[0]
-            kind.check(path, version)  # a lock may have hidden the version from ``refuse_later``
+            kind.check(path, version)  # a lock may have hidden the version from ``version_of``
             (mode,) = database.execute("PRAGMA journal_mode = WAL")[0]
             if mode not in ("wal", "memory"):
                 log.warning("the file system of %s supports no write-ahead log: each write waits for the disk", path)

@@ -12,6 +12,7 @@ from random import Random
 from typing import Any, Protocol
 
 from barrel_p2p.disk.disk import Disk
+from barrel_p2p.disk.listing import Listing
 from barrel_p2p.distribution.channel import Channel, Urgency
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.remote.exports import Exports
@@ -57,6 +58,10 @@ class ServiceContext(Clock, Protocol):
 
     @property
     def disk(self) -> Disk: ...
+
+    @property
+    def listing(self) -> Listing:
+        """The stores that the disk had at the start."""
 
     @property
     def slot(self) -> Slot | None:

@@ -35,7 +35,7 @@ class Environment(Protocol):
     def references(self, model: Reference) -> Callable[[], Reference]:
         """Return a function that makes random references like ``model``."""
 
-    def disk(self, data_dir: DataDir, stack: AsyncExitStack) -> Disk:
+    async def disk(self, data_dir: DataDir, stack: AsyncExitStack) -> Disk:
         """Take hold of the data directory until ``stack`` is closed."""
 
     def carrier(

@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from barrel_p2p.copies.holders import Holders
+from barrel_p2p.disk.disk import Disk
 from barrel_p2p.disk.formats import Format
 from barrel_p2p.disk.jobs import Background, Steps, off_loop, take, take_now
 from barrel_p2p.distribution.context import ServiceContext
@@ -32,17 +33,28 @@ _FAULTS: Final = (ConfigError, StoreError, OSError, msgspec.DecodeError)
 Notes = dict[str, tuple[str, ...]]
 
 
+def read_notes(disk: Disk) -> Notes:
+    try:
+        if not disk.exists(FILE):
+            return {}
+        with closing(disk.open(FILE, FORMAT)) as store:
+            return msgspec.json.decode(store.get(_ROW) or b"{}", type=Notes)
+    except _FAULTS as error:
+        log.warning("can't read %s, so a backup may need --without for a deleted map: %s", FILE, error)
+        return {}
+
+
 class Deletions:
     """Remembers which maps the program has deleted on this node.
 
     The file is open only while it is used, because that is rare. Without a note, a backup only asks for a flag.
     """
 
-    def __init__(self, context: ServiceContext, membership: Membership, holders: Holders) -> None:
+    def __init__(self, context: ServiceContext, membership: Membership, holders: Holders, notes: Notes) -> None:
         self._context = context
         self._members = membership.table
         self._holders = holders
-        self._notes = self._load()
+        self._notes = notes
         self._background = Background(context.runtime.loop, self._save)
 
     def add(self, name: Atom) -> None:
@@ -66,17 +78,6 @@ class Deletions:
         nodes = [*self._holders.of(name), *self._holders.lost(name)]
         members = [str(node) for node in nodes if not self._members[node].is_client]
         return tuple(dict.fromkeys([*members, *earlier]))[:MAX_HOLDERS]
-
-    def _load(self) -> Notes:
-        disk = self._context.disk
-        try:
-            if not disk.exists(FILE):
-                return {}
-            with closing(disk.open(FILE, FORMAT)) as store:
-                return msgspec.json.decode(store.get(_ROW) or b"{}", type=Notes)
-        except _FAULTS as error:
-            log.warning("can't read %s, so a backup may need --without for a deleted map: %s", FILE, error)
-            return {}
 
     def _save(self) -> Steps[None]:
         try:

@@ -20,11 +20,12 @@ from barrel_p2p.copies.holders import Name
 from barrel_p2p.copies.service import Copies
 from barrel_p2p.copies.sharing import Copy, Storage
 from barrel_p2p.copies.syncing import CATCH_UP_S
+from barrel_p2p.disk.disk import Disk
 from barrel_p2p.disk.jobs import Job, Steps
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import ConfigError, NotConnected
-from barrel_p2p.maps.deletions import Deletions
+from barrel_p2p.maps.deletions import Deletions, Notes, read_notes
 from barrel_p2p.maps.disk import MAP_FORMAT, MapFile
 from barrel_p2p.maps.erlang_copies import ErlangCopies
 from barrel_p2p.maps.file_checks import FileChecks
@@ -100,6 +101,25 @@ class MapOptions(Struct, frozen=True):
         return self == replace(other, validator=self.validator)
 
 
+class MapsOnDisk(Struct, frozen=True):
+    """``stored`` has the ``stored_name`` of each file, or why they are unknown."""
+
+    stored: set[str] | OSError
+    deleted: Notes
+
+
+def read_maps_on_disk(disk: Disk) -> MapsOnDisk:
+    return MapsOnDisk(_list_files(disk), read_notes(disk))
+
+
+def _list_files(disk: Disk) -> set[str] | OSError:
+    try:
+        files = disk.names("maps")
+    except OSError as error:
+        return error
+    return {unquote(file.removesuffix(".db")) for file in files if file.endswith(".db")}
+
+
 class MapsService(NodeService):
     """The maps that are open on one node.
 
@@ -113,6 +133,7 @@ class MapsService(NodeService):
         replication: Replication,
         membership: Membership,
         copies: Copies,
+        on_disk: MapsOnDisk,
         is_node_ready: Callable[[], bool],
     ) -> None:
         self._membership = membership
@@ -138,8 +159,8 @@ class MapsService(NodeService):
         self.syncing = copies.syncing
         self.file_checks = FileChecks(context, self._find_file)
         self._listing: asyncio.Task[None] | None = None  # It reads the folder of the maps.
-        self._stored = self._list_files()
-        self.deletions = Deletions(context, membership, self._holders)
+        self._stored = on_disk.stored
+        self.deletions = Deletions(context, membership, self._holders, on_disk.deleted)
         self.is_stopped = False
         self._erlang_copies = ErlangCopies(context, membership, self._holders, self._replicas)
         copies.sharing.watchers.append(self._holder_changed)
@@ -315,15 +336,8 @@ class MapsService(NodeService):
 
     async def _refresh_file_list(self) -> None:
         with closing(self._context.disk.worker()) as worker:
-            stored = await worker.run_unflushed(self._list_files)
+            stored = await worker.run_unflushed(_list_files, self._context.disk)
         self._stored = stored if isinstance(stored, OSError) else stored | set(map(stored_name, self.persistent()))
-
-    def _list_files(self) -> set[str] | OSError:
-        try:
-            files = self._context.disk.names("maps")
-        except OSError as error:
-            return error
-        return {unquote(file.removesuffix(".db")) for file in files if file.endswith(".db")}
 
     # --- readiness ----------------------------------------------------------------------------------------------------
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
@@ -116,12 +116,15 @@ class QuicTransport(Transport):
 
     # --- public ---------------------------------------------------------------------------------------------
 
-    async def listen(self, host: str, port: int) -> tuple[str, int]:
+    async def listen(
+        self, host: str, port: int, announce: Callable[[tuple[str, int]], Awaitable[None]] | None = None
+    ) -> tuple[str, int]:
         """Open the listening socket and return its address with the real port.
 
         Args:
             host: An IP address of this host, or ``0.0.0.0`` or ``::`` for all of them.
             port: A UDP port, or 0 for a free one.
+            announce: Gets the address. No packet is read until it returns.
 
         Raises:
             ConfigError: The address can't be bound. The message says what to do.
@@ -132,6 +135,8 @@ class QuicTransport(Transport):
         endpoint = self._open((str(address), port))
         self._listens_on_one_address = not address.is_unspecified
         assert endpoint.listen_address is not None and endpoint.listen_fd is not None
+        if announce is not None:
+            await announce(endpoint.listen_address)
         self.watch(endpoint.listen_fd)
         return endpoint.listen_address
 

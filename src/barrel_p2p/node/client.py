@@ -34,6 +34,7 @@ from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.registry.service import REGISTRY
 from barrel_p2p.replication.service import Replication
+from barrel_p2p.support.executors import in_own_thread
 from barrel_p2p.support.platform import permissions
 from barrel_p2p.support.private_frames import private_frames
 from barrel_p2p.term.node_name import FINGERPRINT_DIGITS, LOCALHOST, LOOPBACK, host_of
@@ -141,20 +142,24 @@ class Client(BaseClient):
         await super().start()
 
     async def _start(self, stack: contextlib.AsyncExitStack) -> None:
+        stack.push_async_callback(in_own_thread, self._remove_directory)
+        await in_own_thread(self._make_directory)
+        await super()._start(stack)
+
+    def _make_directory(self) -> None:
         _remove_left()
         try:
             self._directory = Path(tempfile.mkdtemp(prefix=PREFIX))
         except OSError as error:
             raise ConfigError(f"a client needs a temporary directory: {error.strerror}; set TMPDIR") from None
-        stack.callback(self._remove_directory, self._directory)
         self._data_dir = DataDir(self._directory, is_temporary=True)
         if not self.options.derives_keys:
             KeyStore(self._data_dir.keys).create(self._identity)
-        await super()._start(stack)
 
-    def _remove_directory(self, directory: Path) -> None:
-        shutil.rmtree(directory, ignore_errors=True)
-        self._directory = None
+    def _remove_directory(self) -> None:
+        if self._directory is not None:
+            shutil.rmtree(self._directory, ignore_errors=True)
+            self._directory = None
 
 
 async def await_services_and_groups(node: Node) -> None:

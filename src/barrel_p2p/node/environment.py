@@ -14,6 +14,7 @@ from barrel_p2p.distribution.connect.carrier import Carrier
 from barrel_p2p.distribution.connect.handshake_counts import HandshakeCounts
 from barrel_p2p.options import Address, Options
 from barrel_p2p.support.clock import Calendar, wall_ms
+from barrel_p2p.support.executors import in_own_thread
 from barrel_p2p.term.types import Atom, Reference
 
 
@@ -32,10 +33,10 @@ class LocalEnvironment:
     def references(self, model: Reference) -> Callable[[], Reference]:
         return ReferenceMaker(model)
 
-    def disk(self, data_dir: DataDir, stack: AsyncExitStack) -> Disk:
-        stack.enter_context(data_dir.lock())
-        disk = LocalDisk(data_dir.path)
-        stack.callback(disk.close)
+    async def disk(self, data_dir: DataDir, stack: AsyncExitStack) -> Disk:
+        stack.push_async_callback(in_own_thread, data_dir.release)
+        disk = await in_own_thread(lambda: LocalDisk(data_dir.lock().path))
+        stack.push_async_callback(disk.close)
         return disk
 
     def carrier(

@@ -20,7 +20,7 @@ from typing import Final
 
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.errors import ConfigError
-from barrel_p2p.support.executors import OrderedExecutor
+from barrel_p2p.support.executors import OrderedExecutor, in_own_thread
 from barrel_p2p.support.platform import filesystem
 from barrel_p2p.support.threads import make_way
 
@@ -31,14 +31,7 @@ FIRST_S: Final = 0.1  # The poll interval while the node isn't ready. Rolling up
 
 
 class ReadyFile(NodeService):
-    """Keeps the file while ``is_ready`` returns True, until ``stop``.
-
-    Args:
-        path: The file. One that a killed node has left is removed at once.
-
-    Raises:
-        ConfigError: The file can't be written.
-    """
+    """Keeps the file while ``is_ready`` returns True, until ``stop``."""
 
     def __init__(self, path: Path, is_ready: Callable[[], bool], *, is_client: bool = False) -> None:
         self._path = path
@@ -52,12 +45,22 @@ class ReadyFile(NodeService):
         self._thread = OrderedExecutor("barrel_p2p-ready-file")
         self._updating: Future[None] | None = None
         self._loop = asyncio.get_running_loop()
-        if self._may_change():
-            self._clear()
-        self._timer: asyncio.Handle = self._loop.call_soon(self._renew)
+        self._timer: asyncio.Handle | None = None
+
+    async def clear(self) -> None:
+        """Remove what a killed node has left. Raises ConfigError if the file can't be written."""
+        await in_own_thread(self._clear)
+
+    def start(self) -> None:
+        self._timer = self._loop.call_soon(self._renew)
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
 
     def _clear(self) -> None:
-        """Remove what a killed node has left, and check that the file can be written."""
+        if not self._may_change():
+            return
         path = self._path
         try:
             path.unlink(missing_ok=True)
@@ -69,7 +72,7 @@ class ReadyFile(NodeService):
     def check(self) -> None:
         """Have the file removed now if the node is no longer ready."""
         if self._is_wanted and not self._is_ready():
-            self._timer.cancel()
+            self._stop_timer()
             self._renew()
 
     def _renew(self) -> None:
@@ -117,14 +120,17 @@ class ReadyFile(NodeService):
         return True
 
     async def drain(self) -> None:
-        self._timer.cancel()
+        self._stop_timer()
         self._is_wanted = False
         await asyncio.shield(asyncio.wrap_future(self._thread.submit(self._remove)))
 
-    def stop(self) -> None:
-        """Remove the file and its lock. Idempotent."""
-        self._timer.cancel()
+    async def stop(self) -> None:
+        """Remove the file and its lock."""
+        self._stop_timer()
         self._is_wanted = False
+        await in_own_thread(self._close)
+
+    def _close(self) -> None:
         self._thread.shutdown()
         self._remove()
         lock, self._lock = self._lock, None

@@ -17,6 +17,7 @@ from msgspec import Struct
 
 from barrel_p2p.disk.disk import Disk
 from barrel_p2p.disk.formats import Format
+from barrel_p2p.disk.listing import Listing
 from barrel_p2p.disk.pending import PendingWrite
 from barrel_p2p.disk.store import Step
 from barrel_p2p.distribution.context import NodeService, ServiceContext
@@ -86,8 +87,8 @@ class Stores(NodeService):
             await database.close()
 
 
-def refuse_marked(disk: Disk, kind: str) -> None:
-    if disk.exists(mark_name(kind)):
+def refuse_marked(listing: Listing, kind: str) -> None:
+    if listing.exists(mark_name(kind)):
         raise ConfigError(
             f"this node has kept the states of {kind!r} in a database or another store, but now none is named. Its own "
             "disk has outdated states or none. Set the option entity_store, or pass store= to register. To go back to "
@@ -95,10 +96,10 @@ def refuse_marked(disk: Disk, kind: str) -> None:
         )
 
 
-def is_marked(disk: Disk, kind: str) -> bool:
+def is_marked(listing: Listing, kind: str) -> bool:
     """Raises ConfigError if a later release made the mark."""
-    disk.refuse_later(mark_name(kind), FORMAT)
-    return disk.exists(mark_name(kind))
+    listing.require_usable(mark_name(kind), FORMAT)
+    return listing.exists(mark_name(kind))
 
 
 class Mark(Struct, frozen=True):

@@ -19,7 +19,8 @@ from typing import Any, Final, TypeVar
 from msgspec import Struct
 
 from barrel_p2p._native import has_gil
-from barrel_p2p.support.threads import start_without_context, threads_are_greenlets
+from barrel_p2p.support.tasks import cleanup_scope
+from barrel_p2p.support.threads import make_way, start_without_context, threads_are_greenlets
 
 Result = TypeVar("Result")
 
@@ -42,6 +43,35 @@ def in_thread(work: Callable[..., Result], *args: Any) -> asyncio.Future[Result]
     """Like ``asyncio.to_thread``, but the work never waits for other work. The caller bounds the number of threads."""
     call = partial(copy_context().run, work, *args)
     return asyncio.get_running_loop().run_in_executor(_threads_of(os.getpid()), call)
+
+
+async def in_own_thread(work: Callable[..., Result], *args: Any) -> Result:
+    """Do a step of a node's start or stop that may wait for a disk. A cancellation waits for it, see ``completed``.
+
+    The thread ends with the work, because an idle one would delay the exit of a short script.
+    """
+    job = _Job(Future(), partial(copy_context().run, work, *args))
+    result: asyncio.Future[Result] = asyncio.wrap_future(job.future)
+    try:
+        start_without_context(threading.Thread(target=job.run, name="barrel_p2p-io", daemon=False))
+    except RuntimeError:  # The process may start no more threads.
+        job.run()
+    make_way(result.done)
+    return await completed(result)
+
+
+async def completed(result: asyncio.Future[Result]) -> Result:
+    """Await the work of a thread. A cancellation is raised only after it, so the cleanup finds all that it has made."""
+    cancellation: asyncio.CancelledError | None = None
+    while not result.done():
+        try:
+            with cleanup_scope():
+                await asyncio.wait([result])
+        except asyncio.CancelledError as error:
+            cancellation = error
+    if cancellation is not None:
+        raise cancellation from result.exception()
+    return result.result()
 
 
 class _Threads(Executor):

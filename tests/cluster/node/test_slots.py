@@ -133,9 +133,9 @@ async def test_after_a_crash_the_error_says_how_many_workers_bring_the_states_ba
 async def test_a_new_worker_needs_only_one_of_the_ready_workers(worker):
     silent = worker()._slot  # holds its slot and never joins, as a suspended worker does
     async with worker() as first, AsyncExitStack() as stack:
-        stack.callback(silent.release)
+        stack.push_async_callback(silent.release)
         name, _ = await silent.take()
-        silent._write_state(slots.READY)
+        silent._files.write_state(slots.READY)
         hole = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM))
         hole.bind(("127.0.0.1", 0))
         new = await started(stack, worker(peers={name: hole.getsockname()}, setup_timeout_ms=60_000))

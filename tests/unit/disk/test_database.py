@@ -55,12 +55,24 @@ def test_a_script_ends_where_a_change_is_missing(database):
 
 
 def test_closing_ends_a_scan_with_an_error(database):
-    database.run([Statement(INSERT, [("tea",), ("jam",)])])
+    database.run([Statement(INSERT, [(number,) for number in range(20_000)])])
     rows = database.scan("SELECT name FROM items")
     next(rows)
     database.close()
     with pytest.raises(SqlError, match="closed"):
-        next(rows)
+        list(rows)
+
+
+@pytest.mark.parametrize("count", [0, 1, 20_000])
+def test_a_scan_gives_all_rows_before_its_error(database, count):
+    database.run([Statement(INSERT, [(number,) for number in range(count + 2)])])
+    read = []
+    with pytest.raises(SqlError, match="overflow"):
+        for (name,) in database.scan(
+            f"SELECT iif(rowid <= {count}, rowid, abs(rowid - rowid + (1 << 63))) FROM items NOT INDEXED"
+        ):
+            read.append(name)
+    assert read == list(range(1, count + 1))
 
 
 async def test_a_script_is_written_and_flushed_while_another_thread_keeps_the_gil(database):

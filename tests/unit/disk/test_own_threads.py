@@ -67,7 +67,8 @@ async def test_writers_share_the_next_flush_and_never_a_running_one(tmp_path, mo
         has_begun.set()
         flushes.append(may_end.wait(30))
 
-    with closing(LocalDisk(tmp_path)) as disk, closing(disk.open("a.db", Format("maps", version=1))) as store:
+    disk = LocalDisk(tmp_path)
+    with closing(disk.open("a.db", Format("maps", version=1))) as store:
         with full_thread_pool(), monkeypatch.context() as patch:
             patch.setattr("barrel_p2p.support.platform.filesystem.flush", slow_flush)
             first = asyncio.create_task(disk.flush(store))
@@ -78,3 +79,4 @@ async def test_writers_share_the_next_flush_and_never_a_running_one(tmp_path, mo
             may_end.set()
             await asyncio.gather(first, *later)
         assert flushes == [True, True]
+    await disk.close()

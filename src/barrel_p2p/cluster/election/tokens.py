@@ -52,7 +52,7 @@ class TokenFile:
     def __init__(
         self, context: ServiceContext, reserved: Callable[[int, int], None], failed: Callable[[], None]
     ) -> None:
-        context.disk.refuse_later(FILE, FORMAT)
+        context.listing.require_usable(FILE, FORMAT)
         self._context = context
         self._reserved = reserved
         self._failed = failed

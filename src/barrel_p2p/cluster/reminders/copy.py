@@ -114,7 +114,7 @@ class Copy(NodeService):
 
     async def load(self) -> None:
         """Read the disk, and let the event loop turn meanwhile."""
-        if self.context.disk.exists(FILE):
+        if self.context.listing.exists(FILE):
             with closing(self.file.load()) as steps:
                 await take(steps)
             async for entries in in_slices(self.entries(), INDEXED_AT_ONCE):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import Final
 
 from msgspec.structs import asdict, replace
@@ -29,6 +30,7 @@ from barrel_p2p.net.host_watch import has_address
 from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.options import Address, Way
+from barrel_p2p.support.executors import in_own_thread
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.node_name import LOOPBACK, host_of
 from barrel_p2p.term.types import Atom
@@ -55,6 +57,10 @@ class QuicCarrier(Carrier):
         return self._settings.auth.chain
 
     async def prepare(self) -> int:
+        await in_own_thread(self._load_keys)
+        return 4 + secrets.randbelow((1 << 32) - 4)
+
+    def _load_keys(self) -> None:
         self._store = KeyStore(self._data_dir.keys)
         is_local = self._options.uses_user_secret
         own = self._user_secret = user_secret() if is_local else None
@@ -73,7 +79,6 @@ class QuicCarrier(Carrier):
         self.pin_writer = PinWriter(self.trust)
         self.keys = NodeKeys(lambda: self._own_identity, self.trust)
         self._certificate = certificate.load_or_create(self._data_dir.quic)
-        return 4 + secrets.randbelow((1 << 32) - 4)
 
     async def start(self, creation: int, owner: HandshakeOwner, make_channel: MakeChannel) -> Address:
         options, own = self._options, self._own_identity
@@ -98,7 +103,7 @@ class QuicCarrier(Carrier):
             exact_codec=options.codec(exact_empty_str=True),
             certificate=self._certificate.certificate_der,
             private_key=self._certificate.private_key_der,
-            reset_key=reset_key.load_or_create(self._data_dir.quic, own.seed),
+            reset_key=await in_own_thread(reset_key.load_or_create, self._data_dir.quic, own.seed),
             on_accept=self._accept,
             idle_timeout_ms=options.net_ticktime_ms,
             keep_alive_ms=min(options.net_ticktime_ms // 4, KEEP_ALIVE_MS),
@@ -109,12 +114,15 @@ class QuicCarrier(Carrier):
             congestion_control=CONTROLLERS[options.congestion_control],
         )
         self.cork = self._transport.cork
-        address = await self._transport.listen(await self._listen_host(), options.listen_port)
-        self._discovery.publish(self._name, address)
-        self._published = address
+        publish = partial(in_own_thread, self._publish)
+        address = await self._transport.listen(await self._listen_host(), options.listen_port, publish)
         if self._user_secret is not None and self._user_secret.is_temporary:
             self._keeping = start_task(keep_in_place(self._user_secret, LocalWorker()))
         return address
+
+    def _publish(self, address: Address) -> None:
+        self._discovery.publish(self._name, address)
+        self._published = address
 
     def _secret_origin(self) -> str:
         if self._user_secret is not None:
@@ -152,10 +160,10 @@ class QuicCarrier(Carrier):
             if self.keys is not None:
                 stack.push_async_callback(self.pin_writer.io.finish)
             if self._published is not None:
-                stack.callback(self._discovery.unpublish, self._name, self._published)
+                stack.push_async_callback(in_own_thread, self._discovery.unpublish, self._name, self._published)
                 self._published = None
             if self._transport is not None:
-                stack.callback(self.trust.close)
+                stack.push_async_callback(in_own_thread, self.trust.close)
                 stack.push_async_callback(self._transport.close)
             stack.push_async_callback(cancel_and_wait, self._keeping)
 

@@ -27,6 +27,7 @@ from barrel_p2p.net.discovery.lookup import Found
 from barrel_p2p.net.tcp import TcpTransport, TlsSource
 from barrel_p2p.net.tcp_connection import TcpConnection
 from barrel_p2p.options import DEFAULT_COOKIE, Address, Way
+from barrel_p2p.support.executors import in_own_thread
 from barrel_p2p.term.node_name import have_same_form, host_of, is_long_name
 from barrel_p2p.term.types import Atom
 
@@ -74,7 +75,8 @@ class TcpCarrier(Carrier):
         if options.second_cookie == DEFAULT_COOKIE:
             text = f"over {options.proto_dist} second_cookie must not be the public default: remove it"
             raise ConfigError(text, "second_cookie")
-        self._transport = TcpTransport(options, self._accept, tls=self._load_tls() if self._uses_tls else None)
+        tls = await in_own_thread(self._load_tls) if self._uses_tls else None
+        self._transport = TcpTransport(options, self._accept, tls=tls)
         self._address = self._transport.listen(await self._listen_host(), options.listen_port)
         self._registration = Registration(
             self._epmd, self._name, self._address[1], hidden=not options.published, start=options.start_epmd

@@ -57,14 +57,13 @@ class UnhostedKinds:
         self._context = context
         self._known = known
         self._has_host = has_host
-        self._files: list[str] = []  # in ``FOLDER``. A later one belongs to a kind that this node hosts.
+        self._files = context.listing.in_folder  # A later one belongs to a kind that this node hosts.
         self._was_hosted: set[str] = set()  # These known kinds have had a host in this incarnation.
         self._absences: dict[str, Absence] = {}  # An entry ends with a new host, or with its file.
         self._timers = Timers(context)
         self._tasks = Tasks(context.runtime.loop)
 
     def start(self) -> None:
-        self._list_files()
         self.hosts_changed()
 
     def hosts_changed(self) -> None:

@@ -87,7 +87,7 @@ class StateStore:
             self._database = store
             self._tasks.start(self._collect_regularly())
         if store is None:
-            refuse_marked(context.disk, kind)
+            refuse_marked(context.listing, kind)
             self.embedded = stores.embedded.open(
                 kind,
                 copies=options.copies or options.quorum or 1,

@@ -68,8 +68,8 @@ class StoreCheck:
         self._store = store
         self._changed = changed
         self._origin = origin
-        self._was_marked = is_marked(context.disk, kind)
-        self._stage = UNMOVED if not self._was_marked and context.disk.exists(file_name(kind)) else CHECKING
+        self._was_marked = is_marked(context.listing, kind)
+        self._stage = UNMOVED if not self._was_marked and context.listing.exists(file_name(kind)) else CHECKING
         self._is_identified = False
         self._is_open = False
         self._may_be_foreign = False  # Only another host can tell that the states in the store are this cluster's.

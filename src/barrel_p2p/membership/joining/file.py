@@ -47,7 +47,7 @@ class MembersFile:
         """Raises ConfigError if a later release made the file, or if its version can't be read."""
         if not self._disk.exists(FILE):
             return Remembered()
-        self._disk.refuse_later(FILE, FORMAT)
+        FORMAT.check(self._disk.directory / FILE, self._disk.version(FILE))
         try:
             with contextlib.closing(self._disk.open(FILE, FORMAT)) as store:
                 former = msgspec.json.decode(store.get(_ROW) or b"[]", type=tuple[FormerMember, ...])

@@ -14,7 +14,7 @@ from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import NotConnected
 from barrel_p2p.membership.joining import events
 from barrel_p2p.membership.joining.file import FILE, MembersFile, Remembered
-from barrel_p2p.membership.joining.machine import Joining, is_seed
+from barrel_p2p.membership.joining.machine import Joining
 from barrel_p2p.membership.joining.redials import Redials
 from barrel_p2p.membership.joining.status import JoinStatus
 from barrel_p2p.membership.path_checks import PROBE_S
@@ -44,7 +44,7 @@ class JoiningService(Driver, PeerListener, NodeService):
         ConfigError: A later release made the file of former members.
     """
 
-    def __init__(self, kernel: Kernel, overlay: Overlay, membership: Membership) -> None:
+    def __init__(self, kernel: Kernel, overlay: Overlay, membership: Membership, remembered: Remembered) -> None:
         self._is_client = kernel.is_client
         contacts = () if self._is_client else kernel.options.contact_nodes
         self._machine = Joining(kernel.name, contacts, rng=kernel.rng)
@@ -55,7 +55,7 @@ class JoiningService(Driver, PeerListener, NodeService):
         self.redials = Redials(kernel, overlay, membership)
         self.status = JoinStatus(kernel, overlay, membership, self._machine, self.join)
         self._file = MembersFile(kernel.disk)
-        self._remembered = self._file.load() if is_seed(kernel.name, contacts) else Remembered()
+        self._remembered = remembered
         self._to_save: tuple[events.FormerMember, ...] = ()
         self._saving = PendingWrite(kernel, kernel.runtime.loop, lambda: self._file.save(self._to_save), _warn_of_disk)
         self._entry: Entry = {}  # until the node enters a cluster again
@@ -191,6 +191,8 @@ class JoiningService(Driver, PeerListener, NodeService):
             self.tell(events.MemberUp(change.node))
         elif change.before.is_member and not change.after.is_member:
             self.tell(events.MemberDown(change.node))
+            if self._kernel.slot is not None:
+                self._kernel.slot.refresh_soon()
 
     def _departed(self, peer: Atom) -> None:
         self.tell(events.MemberLeft(peer))

@@ -76,6 +76,7 @@ class Contacts:
                     unanswered.append(f"{kind}:{alive}@{host}")
         self.unanswered = tuple(unanswered)
         if self._slot is not None and (found or not self._entries):  # else a failed lookup would look complete
+            await self._slot.refresh()
             found |= {name: Contact(name) for name in self._slot.workers() if name not in found}
         return list(found.values())
 

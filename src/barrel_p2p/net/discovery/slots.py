@@ -1,7 +1,6 @@
 """Slots give the identical workers of a web server lasting names, data directories and ports.
 
-A worker holds its slot by a lock on a file, which ends with its OS process. The file has the state of the
-worker. These rules keep the saved states within reach of the workers:
+These rules keep the saved states within reach of the workers:
 
 - Workers hand their states over in turns, so the last one to stop has all of them, and is the only voter.
 - A worker takes the free slot with states that was in use last. An adapter hosts nothing, so it takes no such slot.
@@ -16,21 +15,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
 import re
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection
 from dataclasses import replace
-from itertools import count, filterfalse, islice
 from pathlib import Path
 from typing import Final
 
-from barrel_p2p.disk.directory import LOCK_FILE
-from barrel_p2p.disk.files import alone_in, make_directory, read_file, require_own, unusable, write_atomic
+from barrel_p2p.disk.best_effort import BestEffortIo
 from barrel_p2p.disk.names import require_distinct
 from barrel_p2p.errors import ConfigError
-from barrel_p2p.options import MAX_SLOTS, Options
-from barrel_p2p.support.platform import filesystem
-from barrel_p2p.support.platform.forks import keep_from_children
+from barrel_p2p.net.discovery.slot_files import SlotFiles, Snapshot
+from barrel_p2p.options import Options
+from barrel_p2p.support.executors import completed
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.node_name import file_name_of, host_of, validate_node_name
 from barrel_p2p.term.types import Atom
@@ -39,7 +35,7 @@ log = logging.getLogger("barrel_p2p.discovery")
 
 SLOT: Final = "{slot}"
 SLOTS: Final = "slots:"  # begins the entry of ``contact_nodes`` that stands for the workers of this machine
-#: The states of a worker have one length, so that a write replaces the one before. From ``JOINING`` on it listens.
+#: The states of a worker. From ``JOINING`` on it listens.
 STARTING, JOINING, READY, STOPPING = b"starting", b"joining ", b"ready   ", b"stopping"
 HANDING_OVER: Final = b"handover"  # follows ``STOPPING``, for one worker at a time
 TAKE_S: Final = 120.0  # for a slot to become free; longer than a stop takes with default options
@@ -77,78 +73,34 @@ class Slot:
         assert options.slots is not None
         self._pattern = pattern
         self._options = options
-        self._count = 2 * options.slots
         self._root = Path(options.data_dir or Path("data") / file_name_of(pattern.replace(SLOT, "slot"))).absolute()
-        self._locks = self._root / "slots"
-        self._order = self._root / "slots.order"  # the numbers of the slots, the one that was in use last first
+        self._files = SlotFiles(self._root, 2 * options.slots, self._data_dir)
+        self._io = BestEffortIo()  # Only its thread uses the files.
+        self._snapshot = Snapshot()
         self.is_adapter = False
-        self._number = 0
-        self._handle: int | None = None
         self._earlier: list[int] = []  # held when this worker came; they stay its contacts until it is ready
         self._timer: asyncio.TimerHandle | None = None
-
-    def descriptors(self) -> list[int]:
-        return [] if self._handle is None else [self._handle]
 
     # --- taking and leaving -------------------------------------------------------------------------------------------
 
     async def take(self) -> tuple[Atom, Options]:
         """Lock a slot until ``release``. Return the name and the options of its node. Raises ConfigError."""
-        if self._handle is not None:
-            raise ConfigError(f"{self._name(self._number)} runs already")
-        if not self._options.data_dir:
-            require_distinct(self._root)
-        if (self._root / LOCK_FILE).exists():
-            raise ConfigError(
-                f"a node without slots has used the data directory {self._root}, and no slot would have its states: "
-                f"stop that node, and move the content into {self._root / '0'}",
-                "data_dir",
-            )
-        make_directory(self._locks)
-        require_own(self._locks)
+        if self._files.is_taken:
+            raise ConfigError(f"{self._name(self._files.number)} runs already")
+        await self._io.start(self._prepare)
         loop = asyncio.get_running_loop()
         began = loop.time()
-        if not self._try_to_take(waited_s=0):
+        if not await self._io.start(self._try_to_take, 0):
             log.info("%s waits for the slot of a worker that stops", self._pattern)
-            await wait_until(lambda: self._try_to_take(loop.time() - began), POLL_INTERVAL_S)
-        name, options = self._name(self._number), self._options
+            await self._poll(lambda: self._try_to_take(loop.time() - began))
+        await self.refresh()
+        number, options = self._files.number, self._options
+        name = self._name(number)
         # The first worker has nobody to wait for. Each later one finds it.
         contacts = (*options.contact_nodes, SLOTS + self._pattern) if self._earlier or options.contact_nodes else ()
-        data_dir = self._data_dir(self._number)
-        require_distinct(data_dir)
-        advertised = options.advertise_port and options.advertise_port + self._number
+        advertised = options.advertise_port and options.advertise_port + number
         options = replace(options, listen_port=self.port_of(name), advertise_port=advertised)
-        return name, replace(options, contact_nodes=contacts, data_dir=data_dir)
-
-    def _try_to_take(self, waited_s: float) -> bool:
-        with self._directory_lock():
-            held = self._held_by_others()
-            free = [number for number in self._preferred() if number not in held]
-            timeout_s = ADAPTER_WAIT_S if self.is_adapter and free else TAKE_S
-            if waited_s < timeout_s and (not free or {STOPPING, HANDING_OVER} & {*held.values()}):
-                return False
-            if not free:
-                raise ConfigError(f"other workers hold all slots of {self._pattern}: raise the option slots", "slots")
-            self._number, self._earlier = free[0], list(held)
-            self._handle = filesystem.open_private(self._locks / str(free[0]))
-            keep_from_children(self)
-            filesystem.lock(self._handle)
-            self._write_state(STARTING)
-            self._write_order()
-            return True
-
-    def _preferred(self) -> list[int]:
-        """The slots in the order in which workers take them."""
-        if self.is_adapter:
-            return list(islice(filterfalse(self._has_states, count()), self._count))
-        return sorted(dict.fromkeys([*self._read_order(), *range(self._count)]), key=self._has_states, reverse=True)
-
-    def workers_for(self, hosts: Collection[str]) -> int:
-        """How many workers have to start, so that these hosts run. 0 if no free slot has the states of one."""
-        with contextlib.suppress(ConfigError), self._directory_lock():
-            held, slots = {self._number, *self._held_by_others()}, filter(self._has_states, self._preferred())
-            return max((i for i, n in enumerate(slots, 1) if n not in held and self._name(n) in hosts), default=0)
-        return 0
+        return name, replace(options, contact_nodes=contacts, data_dir=self._data_dir(number))
 
     def announce_when_ready(self, is_ready: Callable[[], bool]) -> None:
         """Tell the other workers when this one is ready. The first poll leaves the program time to register kinds."""
@@ -158,11 +110,11 @@ class Slot:
         def poll() -> None:
             if is_ready():
                 self._earlier = []
-                self._write_state(READY)
+                self._io.start(self._announce, READY)
             else:
                 self._timer = loop.call_later(POLL_INTERVAL_S, poll)
 
-        self._write_state(JOINING)
+        self._io.start(self._announce, JOINING)
         self._timer = loop.call_later(POLL_INTERVAL_S, poll)
 
     async def await_successors(self, is_ready: Callable[[], bool]) -> None:
@@ -172,61 +124,70 @@ class Slot:
         """
         self._stop_timer()
         await wait_until(is_ready, POLL_INTERVAL_S, JOIN_S)
-        with contextlib.suppress(OSError):  # the node must stop in order all the same
-            self._write_state(STOPPING)
-        if not await wait_until(lambda: not self.starting(), POLL_INTERVAL_S, SUCCESSORS_S):
-            log.warning("%s stops, although the new worker %s isn't ready", self._name(self._number), self.starting())
-
-    def starting(self) -> str:
-        return ", ".join(self.others(STARTING, JOINING))
+        self._io.start(self._announce, STOPPING)
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + SUCCESSORS_S
+        await self.refresh()
+        while self.starting() and loop.time() < deadline:
+            await asyncio.sleep(POLL_INTERVAL_S)
+            await self.refresh()
+        if starting := self.starting():
+            log.warning("%s stops, although the new worker %s isn't ready", self._name(self._files.number), starting)
 
     async def await_turn(self) -> None:
         """Wait until no other worker hands its states over. The turn lasts until ``release``.
 
         Hosts that stop together keep their roster, and a smaller number of workers would have no majority of it.
         """
+        await self._poll(self._try_to_take_turn)
 
-        def take_turn() -> bool:
-            with contextlib.suppress(ConfigError), self._directory_lock():  # ``release`` logs such an error
-                if HANDING_OVER in self._held_by_others().values():
-                    return False
-                self._write_state(HANDING_OVER)
-            return True
+    async def _poll(self, attempt: Callable[[], bool]) -> None:
+        while not await self._io.start(attempt):  # noqa: ASYNC110 - other OS processes set no event
+            await asyncio.sleep(POLL_INTERVAL_S)
 
-        await wait_until(take_turn, POLL_INTERVAL_S)
-
-    def release(self) -> None:
+    async def release(self) -> None:
         """Idempotent."""
         self._stop_timer()
-        if self._handle is not None:
-            try:
-                with self._directory_lock():
-                    self._write_order()
-            except ConfigError as error:
-                log.warning("%s", error)
-            finally:
-                filesystem.close_locked(self._handle)
-                self._handle = None
+        try:
+            await completed(self._io.start(self._files.release))
+        except ConfigError as error:
+            log.warning("%s", error)
 
     def _stop_timer(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
 
-    # --- finding other workers ----------------------------------------------------------------------------------------
+    # --- the other workers, as of the last refresh --------------------------------------------------------------------
+
+    async def refresh(self) -> None:
+        """Read the states of the other workers. While the disk hangs, the former ones stay."""
+        if not self._io.hangs:
+            await self._io.in_time(self._io.start(self._take_snapshot))
+
+    def refresh_soon(self) -> None:
+        """Another worker may have ended."""
+        self._io.start(self._take_snapshot)
 
     def workers(self) -> list[Atom]:
         """The names of the workers of this machine, including this one."""
         listening = self.others(JOINING, READY, STOPPING, HANDING_OVER)
-        return sorted({*map(self._name, (self._number, *self._earlier)), *listening})
+        return sorted({*map(self._name, (self._files.number, *self._earlier)), *listening})
 
     def others(self, *states: bytes) -> list[Atom]:
         """The other workers that are in one of these states. Empty if they can't be read."""
-        try:
-            with self._directory_lock():
-                return [self._name(number) for number, state in self._held_by_others().items() if state in states]
-        except ConfigError as error:
-            log.warning("%s", error)
-            return []
+        return [self._name(number) for number, state in self._snapshot.held.items() if state in states]
+
+    def starting(self) -> str:
+        return ", ".join(self.others(STARTING, JOINING))
+
+    def workers_for(self, hosts: Collection[str]) -> int:
+        """How many workers have to start, so that these hosts run. 0 if no free slot has the states of one."""
+        snapshot = self._snapshot
+        held = {self._files.number, *snapshot.held}
+        places = enumerate(snapshot.with_states, 1)
+        return max((place for place, slot in places if slot not in held and self._name(slot) in hosts), default=0)
+
+    # --- names, ports and directories ---------------------------------------------------------------------------------
 
     def port_of(self, name: str) -> int:
         """The port of a node with the same options, on any machine. 0 if ports are chosen at random."""
@@ -238,48 +199,50 @@ class Slot:
     def _name(self, number: int) -> Atom:
         return Atom(self._pattern.replace(SLOT, str(number)))
 
-    # --- the files ----------------------------------------------------------------------------------------------------
-
     def _data_dir(self, number: int) -> Path:
         return (
             self._root / str(number) if self._options.data_dir else self._root.parent / file_name_of(self._name(number))
         )
 
-    def _has_states(self, number: int) -> bool:
-        return os.path.isdir(self._data_dir(number) / "entities")
+    # --- in the thread ------------------------------------------------------------------------------------------------
 
-    @contextlib.contextmanager
-    def _directory_lock(self) -> Iterator[None]:
-        """Testing a lock takes it for a moment, so the workers take turns."""
+    def _prepare(self) -> None:
+        if not self._options.data_dir:
+            require_distinct(self._root)
+        self._files.prepare()
+
+    def _try_to_take(self, waited_s: float) -> bool:
+        files = self._files
+        with files.locked():
+            held = files.held_by_others()
+            slots = files.without_states() if self.is_adapter else files.preferred()
+            free = [number for number in slots if number not in held]
+            timeout_s = ADAPTER_WAIT_S if self.is_adapter and free else TAKE_S
+            if waited_s < timeout_s and (not free or {STOPPING, HANDING_OVER} & {*held.values()}):
+                return False
+            if not free:
+                raise ConfigError(f"other workers hold all slots of {self._pattern}: raise the option slots", "slots")
+            require_distinct(self._data_dir(free[0]))
+            self._earlier = list(held)
+            files.take(free[0], STARTING)
+            return True
+
+    def _try_to_take_turn(self) -> bool:
+        with contextlib.suppress(ConfigError), self._files.locked():  # ``release`` logs such an error
+            if HANDING_OVER in self._files.held_by_others().values():
+                return False
+            self._files.write_state(HANDING_OVER)
+        return True
+
+    def _announce(self, state: bytes) -> None:
         try:
-            with alone_in(self._locks):
-                yield
+            self._files.write_state(state)
         except OSError as error:
-            raise unusable(self._locks, "lock the slots in", error) from None
+            log.warning("%s can't tell the other workers its state: %s", self._name(self._files.number), error)
 
-    def _held_by_others(self) -> dict[int, bytes]:
-        held = {}
-        for number in sorted(int(name) for name in os.listdir(self._locks) if name.isdecimal()):
-            if self._handle is None or number != self._number:
-                handle = filesystem.open_private(self._locks / str(number))
-                try:
-                    filesystem.lock(handle)
-                except BlockingIOError:
-                    held[number] = os.read(handle, len(READY))
-                finally:
-                    filesystem.close_locked(handle)
-        return held
-
-    def _write_state(self, state: bytes) -> None:
-        if self._handle is not None:
-            os.lseek(self._handle, 0, os.SEEK_SET)
-            os.write(self._handle, state)
-
-    def _read_order(self) -> list[int]:
-        words = (read_file(self._order, 8 * MAX_SLOTS) or b"").split()
-        return [int(word) for word in words if word.isdigit() and int(word) < 2 * MAX_SLOTS]
-
-    def _write_order(self) -> None:
-        """A killed worker writes nothing, so each worker records all that run."""
-        order = dict.fromkeys([*self._held_by_others(), self._number, *self._read_order()])
-        write_atomic(self._order, " ".join(map(str, order)).encode())
+    def _take_snapshot(self) -> None:
+        try:
+            self._snapshot = self._files.snapshot()
+        except ConfigError as error:
+            self._snapshot = Snapshot()
+            log.warning("%s", error)

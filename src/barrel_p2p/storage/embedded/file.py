@@ -119,7 +119,7 @@ class StateFile:
     def __init__(
         self, context: ServiceContext, name: str, tell: Callable[[DiskEvent], None], describe: Callable[[bytes], str]
     ) -> None:
-        context.disk.refuse_later(name, FORMAT)
+        context.listing.require_usable(name, FORMAT)
         self.name = name
         self.unavailable_reason: str | None = None
         self.has_others = False

@@ -52,11 +52,11 @@ class KnownKinds:
     """
 
     def __init__(self, context: ServiceContext) -> None:
-        context.disk.refuse_later(NAME, FORMAT)
+        context.listing.require_usable(NAME, FORMAT)
         self._context = context
         self._hosts: dict[str, tuple[str, ...]] = {}
         self._unsaved: dict[str, tuple[str, ...]] = {}
-        self._is_read = not context.disk.exists(NAME)
+        self._is_read = not context.listing.exists(NAME)
         self._pending = PendingWrite(
             context, context.runtime.loop, self._write, lambda error: log.error("%s", error), lambda: self.changed()
         )

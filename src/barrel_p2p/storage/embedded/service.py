@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from typing import Any
 
 import msgspec
 
-from barrel_p2p.disk.disk import Disk
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
@@ -46,7 +44,6 @@ class EmbeddedStore(PeerListener, NodeService):
         self._joining = joining
         self.kinds: dict[str, KindStore] = {}
         self.known = KnownKinds(context)
-        self._is_earlier = _earlier_files(context.disk)
         context.serve(wire.SERVICE, self._received)
         context.listen(self)
         membership.watch(OnLease(self._lease_changed))
@@ -133,8 +130,9 @@ class EmbeddedStore(PeerListener, NodeService):
         if kind is not None:
             is_read = kind.machine.is_loaded or kind.driver.file.unavailable_reason is not None
             return wire.Known(hosts) if is_read else None
-        has_states = None if self._is_earlier is None else self._is_earlier.get(file_name(name), False)
-        if has_states is None:
+        try:  # The program may be about to register a kind whose file 0.1.0 has left.
+            has_states = self._context.listing.is_earlier(file_name(name), WITH_ROSTER)
+        except ConfigError:
             return None
         if has_states and not hosts:
             return wire.Known((str(self._context.name),))
@@ -156,16 +154,3 @@ class EmbeddedStore(PeerListener, NodeService):
     def peer_unreachable(self, peer: Atom) -> None:
         for kind in self.kinds.values():
             kind.bootstrap.unreachable(peer)
-
-
-def _earlier_files(disk: Disk) -> dict[str, bool | None] | None:
-    """Whether 0.1.0 has left each file, whose kind the program may be about to register. None: it can't be read."""
-    try:
-        names = [f"entities/{name}" for name in disk.names("entities") if name.endswith(".db")]
-    except OSError:
-        return None
-    files: dict[str, bool | None] = dict.fromkeys(names)
-    for name in names:
-        with suppress(ConfigError):
-            files[name] = disk.is_earlier(name, WITH_ROSTER)
-    return files

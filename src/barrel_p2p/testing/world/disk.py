@@ -212,6 +212,7 @@ class SimulatedDisk(Checkpoints):
     def __init__(self, drive: Drive) -> None:
         super().__init__()
         self._drive = drive
+        self.directory = Path()
         self._recovering: set[Path] = set()
 
     def open(self, name: str, kind: Format) -> Store:
@@ -223,13 +224,13 @@ class SimulatedDisk(Checkpoints):
     def keep_reserve(self, store: Store) -> None:
         pass  # A full drive has no room at all, as if another program had taken the reserve too.
 
-    def refuse_later(self, name: str, kind: Format) -> None:
-        if self._drive.unreadable and self.exists(name):
+    def version(self, name: str) -> int:
+        if self.exists(name) and self._drive.unreadable:
             raise ConfigError(f"could not read {name}: I/O error")
+        return 0  # only this release writes to a drive
 
-    def is_earlier(self, name: str, kind: Format) -> bool:
-        self._drive.hang.meet(name)
-        return False  # only this release writes to a drive
+    def ignores_case(self) -> bool:
+        return False
 
     def files_set_aside(self, name: str) -> list[Path]:
         self._drive.hang.meet(name)
@@ -271,6 +272,10 @@ class SimulatedDisk(Checkpoints):
         self._recovering.remove(path)
         self.ask(path)
 
+    async def run_at_start(self, work: Callable[..., Result], *args: Any) -> Result:
+        """Only a hang makes a simulated start take time."""
+        return await self._drive.hang.in_thread(work, *args)
+
     def worker(self) -> Worker:
         return _Worker(self._drive)
 
@@ -279,9 +284,6 @@ class SimulatedDisk(Checkpoints):
 
     def watch(self, changed: Callable[[str | None], None]) -> None:
         pass  # A drive loses no file while its node runs.
-
-    def close(self) -> None:
-        pass
 
 
 class _Worker:

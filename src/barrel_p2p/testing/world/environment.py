@@ -38,7 +38,7 @@ class SimulatedEnvironment:
         node, creation, bits = model.node, model.creation, self.rng.getrandbits
         return lambda: Reference(node, creation, (bits(16), bits(32), bits(32)))
 
-    def disk(self, data_dir: DataDir, stack: AsyncExitStack) -> Disk:
+    async def disk(self, data_dir: DataDir, stack: AsyncExitStack) -> Disk:
         return SimulatedDisk(self._drive)
 
     def carrier(self, *args: Any) -> Carrier:
