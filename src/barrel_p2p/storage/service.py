@@ -92,7 +92,7 @@ def refuse_marked(listing: Listing, kind: str) -> None:
         raise ConfigError(
             f"this node has kept the states of {kind!r} in a database or another store, but now none is named. Its own "
             "disk has outdated states or none. Set the option entity_store, or pass store= to register. To go back to "
-            f"the disks on purpose, delete {mark_name(kind)} in each host's data directory, and restore a backup"
+            f"the disks on purpose, delete {mark_name(kind)} on each stopped host, and restore a backup"
         )
 
 
