@@ -5,13 +5,14 @@ from __future__ import annotations
 import contextlib
 import logging
 import os
+from functools import partial
 from pathlib import Path
 
 from barrel_p2p.disk.files import make_directory, require_own, unusable, write_atomic
 from barrel_p2p.disk.names import require_distinct
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.support.platform import filesystem
-from barrel_p2p.support.platform.forks import keep_from_children
+from barrel_p2p.support.platform.forks import open_for_lock
 
 LOCK_FILE = "lock"
 
@@ -60,14 +61,14 @@ class DataDir:
         require_own(self.path)
         path = self.path / LOCK_FILE
         try:
-            handle = filesystem.open_private(path)
+            handle = open_for_lock(partial(filesystem.open_private, path))
         except OSError as error:
             raise unusable(path, "open", error) from None
         try:
             filesystem.lock(handle)
         except BlockingIOError:
             holder = os.read(handle, 20).decode("ascii", "replace").strip() or "unknown"
-            os.close(handle)
+            filesystem.close_locked(handle)
             raise DirectoryInUse(
                 f"the data directory {self.path} is in use by another node (process {holder}): give each node its own "
                 'data_dir. The workers of a web server need slots instead, as in Node("web-{slot}@127.0.0.1", slots=4)'
@@ -81,7 +82,6 @@ class DataDir:
             filesystem.close_locked(handle)
             raise unusable(path, "write", error) from None
         self._handle = handle
-        keep_from_children(self)
         if self.is_temporary:
             self._lock_directory()
         if is_only_ours:
@@ -97,7 +97,7 @@ class DataDir:
 
     def _lock_directory(self) -> None:
         try:
-            self._directory_handle = filesystem.open_directory_lock(self.path)
+            self._directory_handle = open_for_lock(partial(filesystem.open_directory_lock, self.path))
             filesystem.lock(self._directory_handle)
         except BlockingIOError:
             self.release()
@@ -108,7 +108,7 @@ class DataDir:
     def is_in_use(self) -> bool:
         """Whether a node runs in the directory. This creates and writes nothing."""
         try:
-            handle = filesystem.open_to_read(self.path / LOCK_FILE)
+            handle = open_for_lock(partial(filesystem.open_to_read, self.path / LOCK_FILE))
         except OSError:
             return False
         try:
@@ -119,13 +119,11 @@ class DataDir:
             filesystem.close_locked(handle)
         return False
 
-    def descriptors(self) -> list[int]:
-        return [handle for handle in (self._handle, self._directory_handle) if handle is not None]
-
     def release(self) -> None:
         """Unlock the directory. Idempotent."""
-        for handle in self.descriptors():
-            filesystem.close_locked(handle)
+        for handle in (self._handle, self._directory_handle):
+            if handle is not None:
+                filesystem.close_locked(handle)
         self._handle = self._directory_handle = None
 
     def __enter__(self) -> DataDir:

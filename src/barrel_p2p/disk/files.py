@@ -16,11 +16,13 @@ import stat
 import tempfile
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.support.platform import filesystem, permissions
+from barrel_p2p.support.platform.forks import open_for_lock
 
 log = logging.getLogger("barrel_p2p.disk")
 
@@ -111,7 +113,7 @@ def alone_in(directory: Path) -> Iterator[None]:
 
     The wait is limited, since every user who may read the directory can lock it. Then the block begins nevertheless.
     """
-    handle = filesystem.open_directory_lock(directory)
+    handle = open_for_lock(partial(filesystem.open_directory_lock, directory))
     try:
         shared = permissions.others_can_lock(handle)
         deadline = time.monotonic() + (LOCK_WAIT if shared else OWN_LOCK_WAIT)

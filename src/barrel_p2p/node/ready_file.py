@@ -15,6 +15,7 @@ import os
 from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +23,7 @@ from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.support.executors import OrderedExecutor, in_own_thread
 from barrel_p2p.support.platform import filesystem
+from barrel_p2p.support.platform.forks import open_for_lock
 from barrel_p2p.support.threads import make_way
 
 log = logging.getLogger("barrel_p2p.ready_file")
@@ -106,13 +108,13 @@ class ReadyFile(NodeService):
         """Workers share a ready file. One of them has the lock, and another takes it when that worker ends."""
         if not self._is_client and self._lock is None:
             with suppress(OSError):
-                self._lock = _locked(filesystem.open_private(self._lock_path, follow_links=False))
+                self._lock = _locked(partial(filesystem.open_private, self._lock_path, follow_links=False))
 
     def _may_change(self) -> bool:
         if not self._is_client:
             return True
         try:
-            filesystem.close_locked(_locked(filesystem.open_to_read(self._lock_path)))
+            filesystem.close_locked(_locked(partial(filesystem.open_to_read, self._lock_path)))
         except (BlockingIOError, PermissionError):  # The node may run as another user.
             return False
         except OSError:  # No node has left a lock here.
@@ -148,10 +150,11 @@ class ReadyFile(NodeService):
             log.warning("can't remove the ready_file %s: %s", self._path, error.strerror)
 
 
-def _locked(descriptor: int) -> int:
+def _locked(open_file: Callable[[], int]) -> int:
+    descriptor = open_for_lock(open_file)
     try:
         filesystem.lock(descriptor)
     except OSError:
-        os.close(descriptor)
+        filesystem.close_locked(descriptor)
         raise
     return descriptor

@@ -52,12 +52,17 @@ async def in_own_thread(work: Callable[..., Result], *args: Any) -> Result:
     """
     job = _Job(Future(), partial(copy_context().run, work, *args))
     result: asyncio.Future[Result] = asyncio.wrap_future(job.future)
+    thread = threading.Thread(target=job.run, name="barrel_p2p-io", daemon=False)
     try:
-        start_without_context(threading.Thread(target=job.run, name="barrel_p2p-io", daemon=False))
+        start_without_context(thread)
     except RuntimeError:  # The process may start no more threads.
         job.run()
     make_way(result.done)
-    return await completed(result)
+    try:
+        return await completed(result)
+    finally:
+        if result.done() and thread.is_alive():  # Python warns of a fork beside a thread.
+            thread.join()
 
 
 async def completed(result: asyncio.Future[Result]) -> Result:

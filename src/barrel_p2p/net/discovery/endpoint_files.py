@@ -15,6 +15,7 @@ import itertools
 import logging
 import os
 import re
+from functools import partial
 from pathlib import Path
 
 from barrel_p2p.disk.files import make_directory, read_regular, write_atomic
@@ -22,7 +23,7 @@ from barrel_p2p.disk.names import name_clash, require_distinct
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.options import Address
 from barrel_p2p.support.platform import filesystem, permissions
-from barrel_p2p.support.platform.forks import keep_from_children
+from barrel_p2p.support.platform.forks import open_for_lock
 from barrel_p2p.term.node_name import file_name_of, fingerprint_in, has_ephemeral_name, node_name_of
 from barrel_p2p.term.types import Atom
 
@@ -46,10 +47,6 @@ class EndpointFiles:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._held: int | None = None
-        keep_from_children(self)
-
-    def descriptors(self) -> list[int]:
-        return [] if self._held is None else [self._held]
 
     def path(self, node: Atom) -> Path | None:
         """Return the path of a node's file, or None if the name is too long for one."""
@@ -153,7 +150,7 @@ def _lock(path: Path) -> int | None:
     while True:
         handle = None
         try:
-            handle = filesystem.open_private(path, follow_links=False)
+            handle = open_for_lock(partial(filesystem.open_private, path, follow_links=False))
             if owner := permissions.other_owner(handle):
                 raise PermissionError(errno.EPERM, f"it belongs to {owner}")
             filesystem.lock(handle)

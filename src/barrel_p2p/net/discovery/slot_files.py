@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import count, filterfalse, islice
 from pathlib import Path
 
@@ -18,7 +19,7 @@ from barrel_p2p.disk.files import alone_in, make_directory, read_file, require_o
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.options import MAX_SLOTS
 from barrel_p2p.support.platform import filesystem
-from barrel_p2p.support.platform.forks import keep_from_children
+from barrel_p2p.support.platform.forks import open_for_lock
 
 _STATE_BYTES = 8
 
@@ -50,9 +51,6 @@ class SlotFiles:
         self._order = root / "slots.order"  # the numbers of the slots, the one that was in use last first
         self._handle: int | None = None
         self.number = 0
-
-    def descriptors(self) -> list[int]:
-        return [] if self._handle is None else [self._handle]
 
     @property
     def is_taken(self) -> bool:
@@ -102,8 +100,7 @@ class SlotFiles:
 
     def take(self, number: int, state: bytes) -> None:
         self.number = number
-        self._handle = filesystem.open_private(self._locks / str(number))
-        keep_from_children(self)
+        self._handle = self._open(number)
         filesystem.lock(self._handle)
         self.write_state(state)
         self._write_order()
@@ -112,7 +109,7 @@ class SlotFiles:
         held = {}
         for number in sorted(int(name) for name in os.listdir(self._locks) if name.isdecimal()):
             if self._handle is None or number != self.number:
-                handle = filesystem.open_private(self._locks / str(number))
+                handle = self._open(number)
                 try:
                     filesystem.lock(handle)
                 except BlockingIOError:
@@ -120,6 +117,9 @@ class SlotFiles:
                 finally:
                     filesystem.close_locked(handle)
         return held
+
+    def _open(self, number: int) -> int:
+        return open_for_lock(partial(filesystem.open_private, self._locks / str(number)))
 
     def preferred(self) -> list[int]:
         """The slots in the order in which hosts take them."""

@@ -27,6 +27,16 @@ class Owner(Protocol):
     def descriptors(self) -> Iterable[int]: ...
 
 
+class _LockFiles:
+    """The descriptors of ``open_for_lock``. A fork holds ``guard``."""
+
+    def __init__(self) -> None:
+        self.guard = threading.RLock()
+        self.forks = 0
+        self.open: set[int] = set()
+
+
+_lock_files = _LockFiles()
 _owners: weakref.WeakSet[Any] = weakref.WeakSet()
 _loops: weakref.WeakSet[Any] = weakref.WeakSet()
 _forking = threading.local()  # ``task`` is the one that forks on this thread
@@ -35,6 +45,29 @@ _forking = threading.local()  # ``task`` is the one that forks on this thread
 def keep_from_children(owner: Owner) -> None:
     """Take ``owner`` away from children that are forked from now on."""
     _owners.add(owner)
+
+
+def open_for_lock(open_file: Callable[[], int]) -> int:
+    """Open a file that is to be locked, so that no child shares the lock, whenever another thread forks.
+
+    A fork doesn't wait for the disk. So it may copy the new descriptor unnoticed, and the file is then opened again.
+    Close the result with ``filesystem.close_locked`` or ``remove_locked``.
+    """
+    while True:
+        with _lock_files.guard:
+            forks = _lock_files.forks
+        descriptor = open_file()
+        with _lock_files.guard:
+            if forks == _lock_files.forks:
+                _lock_files.open.add(descriptor)
+                return descriptor
+        os.close(descriptor)
+
+
+def forget_lock_file(descriptor: int) -> None:
+    """The descriptor holds no lock any more, and is about to be closed."""
+    with _lock_files.guard:
+        _lock_files.open.discard(descriptor)
 
 
 def keep_loop_from_children(loop: asyncio.AbstractEventLoop) -> None:
@@ -65,27 +98,33 @@ def reenter_task() -> None:
 
 
 def _before_fork() -> None:
+    _lock_files.guard.acquire()
+    _lock_files.forks += 1
     loop = asyncio._get_running_loop()
     _forking.task = None if loop is None else asyncio.current_task(loop)
 
 
 def _in_parent() -> None:
     _forking.task = None
+    _lock_files.guard.release()
 
 
 def _in_child() -> None:
+    descriptors, _lock_files.open = list(_lock_files.open), set()
+    _lock_files.guard = threading.RLock()
     owners = list(_owners)
     _owners.clear()
-    if not owners:
+    if not (owners or descriptors):
         return
     import ctypes  # only here, since importing it takes a while
 
-    nothing = os.open(os.devnull, os.O_RDWR)
     for owner in owners:
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(owner))
-        for descriptor in owner.descriptors():
-            if descriptor >= 0:
-                os.dup2(nothing, descriptor, inheritable=False)
+        descriptors += owner.descriptors()
+    nothing = os.open(os.devnull, os.O_RDWR)
+    for descriptor in descriptors:
+        if descriptor >= 0:
+            os.dup2(nothing, descriptor, inheritable=False)
     os.close(nothing)
     for loop in list(_loops):
         _renew(loop)

@@ -10,6 +10,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from barrel_p2p.support.platform.forks import forget_lock_file
+
 assert sys.platform != "win32"
 
 _PRIVATE_FILE: Final = 0o600
@@ -64,7 +66,7 @@ def remove(path: Path) -> None:
 
 
 def lock(descriptor: int) -> None:
-    """Lock a file until the descriptor is closed. Others can still read it.
+    """Lock a file of ``forks.open_for_lock`` until it is closed. Others can still read it.
 
     Raises:
         BlockingIOError: Another descriptor has the lock, in this or another process.
@@ -73,7 +75,10 @@ def lock(descriptor: int) -> None:
 
 
 def close_locked(descriptor: int) -> None:
-    """Close a file that may be locked. The lock is free at once."""
+    """Close a file that may be locked. The lock is free at once, even if a new child still has a copy of it."""
+    with contextlib.suppress(OSError):  # Some file systems have no locks.
+        fcntl.flock(descriptor, fcntl.LOCK_UN)
+    forget_lock_file(descriptor)
     os.close(descriptor)
 
 
@@ -87,7 +92,7 @@ def remove_locked(path: Path, descriptor: int) -> None:
     try:
         path.unlink(missing_ok=True)
     finally:
-        os.close(descriptor)
+        close_locked(descriptor)
 
 
 def flush(descriptor: int) -> None:

@@ -20,6 +20,7 @@ from typing import Final, TypeVar
 import win32file
 import winerror
 
+from barrel_p2p.support.platform.forks import forget_lock_file
 from barrel_p2p.support.platform.windows import permissions
 from barrel_p2p.support.platform.windows.errors import as_os_error
 
@@ -86,6 +87,7 @@ def close_locked(descriptor: int) -> None:
     """Windows may take its time to free the lock of a closed file."""
     with contextlib.suppress(OSError), as_os_error(descriptor):  # The descriptor may not have the lock.
         win32file.UnlockFile(msvcrt.get_osfhandle(descriptor), _LOCKED_BYTE, 0, 1, 0)
+    forget_lock_file(descriptor)
     os.close(descriptor)
 
 
