@@ -13,13 +13,15 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, ExitStack
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import httpx
 import pytest
+from fastapi import HTTPException
 from websockets.asyncio.client import unix_connect
 
-from barrel_p2p import Refused, self_pid
+from barrel_p2p import Refused, self_pid, spawn
 from barrel_p2p.testing import LocalCluster
 from harness.cli.shell import BARREL
 from harness.net.switch import Switch
@@ -324,6 +326,27 @@ async def test_the_window_of_the_rate_limit_ends_after_a_minute() -> None:
             with pytest.raises(Refused, match="rate limit"):
                 await tenant.ref("acme").admit(self_pid(), per_minute=1, at_once=9)
             await cluster.advance(60)
+
+
+@pytest.mark.slow
+async def test_a_session_ends_after_an_hour(monkeypatch: pytest.MonkeyPatch) -> None:
+    worker = runpy.run_path(str(EXAMPLE / "worker.py"))
+    monkeypatch.setitem(sys.modules, "worker", SimpleNamespace(**worker))
+    monkeypatch.setenv("MODEL", "echo")
+    monkeypatch.setenv("VERSION", "1")
+    front = runpy.run_path(str(EXAMPLE / "front.py"))
+    async with LocalCluster(1) as cluster:
+        (node,) = cluster.nodes
+        spawn(worker["main"], node, node=node)
+        await until(lambda: node.registry.lookup("models"), LIMIT)
+        node.maps.open("limits")["acme"] = {"per_minute": 1, "at_once": 1}
+        front["log_in"].__globals__["node"] = node  # A client would not follow `advance`.
+        session = await front["log_in"]("acme", "ann")
+        await cluster.advance(3500)
+        assert await front["logged_in"](session) == ("acme", "ann")
+        await cluster.advance(101)
+        with pytest.raises(HTTPException, match="401"):
+            await front["logged_in"](session)
 
 
 def test_the_example_is_short() -> None:
