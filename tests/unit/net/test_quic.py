@@ -6,6 +6,7 @@ import asyncio
 import os
 import random
 import socket
+import time
 from typing import Any
 
 import pytest
@@ -338,3 +339,24 @@ async def test_failed_dials_keep_no_descriptors() -> None:
             with pytest.raises(NotConnected):
                 await left.dial(9)  # nobody listens there
         assert len(os.listdir("/proc/self/fd")) < before + 20
+
+
+@pytest.mark.slow
+async def test_a_new_connection_outlives_an_ended_one_whose_messages_are_still_being_read() -> None:
+    """After the closing period, quinn gives the handle of the old connection to the new one."""
+    async with sites(batch_messages=1, batch_bytes=2000) as (left, right):
+        old = (await left.dial(right)).start()
+        old_end = (await right.accepted.get()).start()
+        old_end.messages = lambda batch: old_end.received.extend(time.sleep(0.012) or batch)
+        for _ in range(500):
+            old.connection.send(CONTROL, bytes(2000))
+        await until(lambda: not old.connection.queued and not old.connection.stats()["in_flight"])
+        old.connection.close(0, "done")
+        await old_end.until_received(350)
+        new = (await left.dial(right)).start()
+        new_end = (await right.accepted.get()).start()
+        assert old_end.reason is None
+        await old_end.end()
+        new.connection.send(CONTROL, "hello")
+        await new_end.until_received(1)
+        assert len(new_end.received) == 1

@@ -131,7 +131,10 @@ fn transmit(
 /// Carries events between a connection and its quinn endpoint.
 fn exchange(connection: &mut Connection, endpoint: &mut quinn_proto::Endpoint) {
     while let Some(event) = connection.quic.poll_endpoint_events() {
-        connection.drained |= event.is_drained();
+        if connection.drained {
+            continue; // Its handle may belong to another connection by now.
+        }
+        connection.drained = event.is_drained();
         if let Some(event) = endpoint.handle_event(connection.handle, event) {
             connection.quic.handle_event(event);
             connection.unflushed = true;

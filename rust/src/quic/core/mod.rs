@@ -286,7 +286,10 @@ impl Core {
         let Some(endpoint) = self.endpoints.get_mut(&fd) else {
             return;
         };
-        endpoint.ids.remove(&connection.handle);
+        // quinn reuses the handle of a drained connection, which may still have had events to report.
+        if endpoint.ids.get(&connection.handle) == Some(&id) {
+            endpoint.ids.remove(&connection.handle);
+        }
         if !connection.drained {
             let gone = EndpointEvent::drained();
             endpoint.quinn.handle_event(connection.handle, gone);
