@@ -57,10 +57,11 @@ async def in_own_thread(work: Callable[..., Result], *args: Any) -> Result:
         start_without_context(thread)
     except RuntimeError:  # The process may start no more threads.
         job.run()
-    make_way(result.done)
+    pauses = make_way(result.done)
     try:
         return await completed(result)
     finally:
+        pauses.cancel()  # A node that has stopped leaves no timer.
         if result.done() and thread.is_alive():  # Python warns of a fork beside a thread.
             thread.join()
 

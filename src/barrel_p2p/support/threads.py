@@ -8,7 +8,6 @@ import threading
 import time
 from collections.abc import Callable
 from contextvars import Context, ContextVar
-from functools import partial
 from typing import Final
 
 from barrel_p2p._native import has_gil
@@ -22,7 +21,7 @@ THREADS_INHERIT_CONTEXT: Final = bool(getattr(sys.flags, "thread_inherit_context
 _probe: Final[ContextVar[object]] = ContextVar("barrel_p2p_probe")
 
 
-def make_way(is_done: Callable[[], bool], *, backoff: float = BACKOFF) -> None:
+def make_way(is_done: Callable[[], bool], *, backoff: float = BACKOFF) -> Pauses:
     """Let other threads have the GIL now and then, until ``is_done()`` is true.
 
     A thread that has waited 5 ms for the GIL forces a switch. But a busy event loop releases the GIL in each turn, and
@@ -31,18 +30,32 @@ def make_way(is_done: Callable[[], bool], *, backoff: float = BACKOFF) -> None:
 
     A thread that computes, and doesn't wait for a disk or a server, needs ``backoff=0``.
     """
-    if not has_gil():
-        return
-    loop = asyncio.get_running_loop()
-    loop.call_later(INTERVAL_S, partial(_pause, loop, is_done, loop.time(), backoff))
+    return Pauses(is_done, backoff)
 
 
-def _pause(loop: asyncio.AbstractEventLoop, is_done: Callable[[], bool], began: float, backoff: float) -> None:
-    """A closure that names itself would be a cycle, and keep the thread's result until the next collection."""
-    if not is_done():
-        time.sleep(PAUSE_S)
-        delay = max(INTERVAL_S, (loop.time() - began) * backoff)
-        loop.call_later(delay, partial(_pause, loop, is_done, began, backoff))
+class Pauses:
+    """The timer of ``make_way``. Without ``cancel``, it ends at its first run after the work."""
+
+    def __init__(self, is_done: Callable[[], bool], backoff: float) -> None:
+        self._timer: asyncio.TimerHandle | None = None
+        if has_gil():
+            self._is_done = is_done
+            self._backoff = backoff
+            self._loop = asyncio.get_running_loop()
+            self._began = self._loop.time()
+            self._timer = self._loop.call_later(INTERVAL_S, self._pause)
+
+    def cancel(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _pause(self) -> None:
+        self._timer = None  # The cycle would keep the thread's result until the next collection.
+        if not self._is_done():
+            time.sleep(PAUSE_S)
+            delay = max(INTERVAL_S, (self._loop.time() - self._began) * self._backoff)
+            self._timer = self._loop.call_later(delay, self._pause)
 
 
 def start_without_context(thread: threading.Thread) -> None:
