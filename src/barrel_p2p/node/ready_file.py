@@ -65,7 +65,8 @@ class ReadyFile(NodeService):
             return
         path = self._path
         try:
-            path.unlink(missing_ok=True)
+            if not self._has_other_owner():
+                path.unlink(missing_ok=True)
         except OSError as error:
             raise ConfigError(f"ready_file: can't replace {path}: {error.strerror}", "ready_file") from None
         if not os.access(path.parent, os.W_OK | os.X_OK):
@@ -111,15 +112,18 @@ class ReadyFile(NodeService):
                 self._lock = _locked(partial(filesystem.open_private, self._lock_path, follow_links=False))
 
     def _may_change(self) -> bool:
-        if not self._is_client:
-            return True
+        return not (self._is_client and self._has_other_owner())
+
+    def _has_other_owner(self) -> bool:
         try:
             filesystem.close_locked(_locked(partial(filesystem.open_to_read, self._lock_path)))
-        except (BlockingIOError, PermissionError):  # The node may run as another user.
-            return False
+        except BlockingIOError:
+            return True
+        except PermissionError:  # The node beside a client may run as another user.
+            return self._is_client
         except OSError:  # No node has left a lock here.
             pass
-        return True
+        return False
 
     async def drain(self) -> None:
         self._stop_timer()

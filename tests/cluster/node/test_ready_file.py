@@ -119,3 +119,15 @@ def test_a_program_is_not_ready_before_its_first_await(tmp_path: Path) -> None:
 
     options = {"cookie": "secret", "data_dir": tmp_path / "alice", "discovery_dir": None, "ready_file": file}
     assert run(main, "alice@127.0.0.1", **options) is False
+
+
+async def test_a_worker_that_starts_leaves_the_file_of_a_living_one(tmp_path: Path) -> None:
+    file = tmp_path / "ready"
+    options = {"cookie": "secret", "discovery_dir": None, "ready_file": file}
+    async with Node("first@127.0.0.1", data_dir=tmp_path / "first", listen_port=0, **options) as first:
+        await until(file.exists)
+        with file.open() as kept:  # A removed file would come back as another one.
+            taken = first.listen_address[1]
+            with pytest.raises(ConfigError, match="port"):
+                await Node("second@127.0.0.1", data_dir=tmp_path / "second", listen_port=taken, **options).start()
+            assert os.path.samestat(os.fstat(kept.fileno()), file.stat())

@@ -79,6 +79,7 @@ class QuicCarrier(Carrier):
         self.pin_writer = PinWriter(self.trust)
         self.keys = NodeKeys(lambda: self._own_identity, self.trust)
         self._certificate = certificate.load_or_create(self._data_dir.quic)
+        self._reset_key = reset_key.load_or_create(self._data_dir.quic, self._own_identity.seed)
 
     async def start(self, creation: int, owner: HandshakeOwner, make_channel: MakeChannel) -> Address:
         options, own = self._options, self._own_identity
@@ -103,7 +104,7 @@ class QuicCarrier(Carrier):
             exact_codec=options.codec(exact_empty_str=True),
             certificate=self._certificate.certificate_der,
             private_key=self._certificate.private_key_der,
-            reset_key=await in_own_thread(reset_key.load_or_create, self._data_dir.quic, own.seed),
+            reset_key=self._reset_key,
             on_accept=self._accept,
             idle_timeout_ms=options.net_ticktime_ms,
             keep_alive_ms=min(options.net_ticktime_ms // 4, KEEP_ALIVE_MS),
@@ -159,13 +160,18 @@ class QuicCarrier(Carrier):
         async with AsyncExitStack() as stack:  # takes each step even if another one fails or is cancelled
             if self.keys is not None:
                 stack.push_async_callback(self.pin_writer.io.finish)
-            if self._published is not None:
-                stack.push_async_callback(in_own_thread, self._discovery.unpublish, self._name, self._published)
-                self._published = None
             if self._transport is not None:
-                stack.push_async_callback(in_own_thread, self.trust.close)
+                stack.push_async_callback(in_own_thread, self._close_files, self._published)
+                self._published = None
                 stack.push_async_callback(self._transport.close)
             stack.push_async_callback(cancel_and_wait, self._keeping)
+
+    def _close_files(self, published: Address | None) -> None:
+        try:
+            self.trust.close()
+        finally:
+            if published is not None:
+                self._discovery.unpublish(self._name, published)
 
     async def _lookup(self, name: Atom) -> Found:
         return await self.locator.lookup(name, self._discovery.lookup)
