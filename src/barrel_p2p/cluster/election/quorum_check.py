@@ -42,9 +42,12 @@ class QuorumCheck:
         voters = len(self._members.python_members())
         if quorum <= voters < 2 * quorum:
             return
-        effects = _TOO_HIGH if voters < quorum else _TOO_LOW
-        text = "the %s %s has quorum=%d among %d living Python members, so %s. Use a majority of all your nodes"
-        self._once.warning(text, self._use, Shown(name), quorum, voters, effects[self._use])
+        if voters < quorum:
+            effect, advice = _TOO_HIGH[self._use], f"Keep {quorum} of them running, and use"
+        else:
+            effect, advice = _TOO_LOW[self._use], "Use"
+        text = "the %s %s has quorum=%d among %d living Python members, so %s. %s a majority of all your nodes"
+        self._once.warning(text, self._use, Shown(name), quorum, voters, effect, advice)
 
     def stop(self) -> None:
         self._timers.close()
