@@ -48,7 +48,8 @@ async def be_online(socket: WebSocket, user: User):
     async with node.process():  # It leaves its group when this block or this node ends.
         node.groups.join(user)
         await socket.accept()
-        await socket.receive()
+        while (await socket.receive())["type"] != "websocket.disconnect":
+            pass
 
 
 @app.get("/online")
@@ -69,7 +70,8 @@ async def stream(tokens: Annotated[object, Depends(admitted)]):
 
 @app.put("/batches/{priority}/{name}", status_code=202)
 async def submit(priority: Literal["low", "high"], name: str, model: str, prompts: list[str], user: User):
-    await BATCHES[priority].ref((user[0], name), node=node).submit(await listed("routes", model), prompts)
+    if not await BATCHES[priority].ref((user[0], name), node=node).submit(await listed("routes", model), prompts):
+        raise HTTPException(409, "another batch has this name")
 
 
 @app.api_route("/batches/{priority}/{name}", methods=["GET", "DELETE"])

@@ -5,7 +5,7 @@ import os
 import random
 from contextlib import aclosing
 
-from barrel_p2p import CallError, Entity, GenServer, Node, Pid, Refused, attempt, method, monitor, via
+from barrel_p2p import Entity, GenServer, Node, Pid, Refused, attempt, method, monitor, via
 
 
 class Tenant(Entity):
@@ -48,7 +48,8 @@ class Model(GenServer):
     @method(max_concurrency=8)
     async def generate(self, tenant: str, prompt: str):
         async with self.node.process() as holder, aclosing(run_model(tenant, prompt)) as tokens:
-            await Tenant.ref(tenant).admit(holder, **self.node.maps.open("limits")[tenant])
+            limits = self.node.maps.open("limits")[tenant]
+            await Tenant.ref(tenant).admit(holder, limits["per_minute"], limits["at_once"])
             yield ""  # The request is admitted, and keeps its slot until the process `holder` ends.
             async for token in tokens:
                 yield token
@@ -56,16 +57,12 @@ class Model(GenServer):
 
 async def generate(node: Node, tenant: str, model: str, prompt: str):
     route = (await node.maps.aopen("routes"))[model]
-    canary = [route["canary"]] if random.random() < route.get("share", 0) else []
-    for version in [*canary, route["stable"]]:
-        pool = via("pool", "models", where={"model": model, "version": version}, prefer={"zone": node.options.zone})
-        try:
-            async for token in Model.at(pool, node, timeout=30).generate(tenant, prompt):
-                yield token
-            return
-        except CallError as error:
-            if error.may_have_run or version == route["stable"]:
-                raise
+    where, prefer = {"model": model, "version": route["stable"]}, {"zone": node.options.zone}
+    if "canary" in route and random.random() < route["share"]:  # Any version stands in for a silent or busy canary.
+        where, prefer = {"model": model}, {"version": route["canary"]}
+    workers = Model.at(via("pool", "models", where=where, prefer=prefer), node, timeout=30)
+    async for token in workers.generate(tenant, prompt):
+        yield token
 
 
 class Batch(Entity):
@@ -75,11 +72,12 @@ class Batch(Entity):
         self.job = state or {"status": "unknown"}
 
     @method(atomic=True)
-    async def submit(self, model: str, prompts: list[str]) -> None:
+    async def submit(self, model: str, prompts: list[str]) -> bool:
         if self.job["status"] == "unknown":
             self.job = {"status": "running", "model": model, "prompts": prompts, "answers": []}
             await self.save(self.job)
             await self.remind_after("step", 0)
+        return (self.job["model"], self.job["prompts"]) == (model, prompts)
 
     @method
     async def progress(self) -> dict:

@@ -21,12 +21,13 @@ import pytest
 from fastapi import HTTPException
 from websockets.asyncio.client import unix_connect
 
-from barrel_p2p import Refused, self_pid, spawn
+from barrel_p2p import GenServer, Refused, method, self_pid, spawn, via
 from barrel_p2p.testing import LocalCluster
 from harness.cli.shell import BARREL
 from harness.net.switch import Switch
 from harness.os_process import Command
 from harness.paths import ROOT
+from harness.stories import story
 from harness.waiting import until
 
 EXAMPLE = ROOT / "examples" / "gateway"
@@ -232,7 +233,9 @@ async def kill_a_front_end(site: Site, ann: str) -> None:
     bob = await site.log_in("acme", "bob")
     async with AsyncExitStack() as stack:
         await stack.enter_async_context(unix_connect(str(site.directory / victim), f"ws://x/online?session={bob}"))
-        async with unix_connect(str(site.directory / FRONTS[1]), f"ws://x/online?session={ann}"):
+        async with unix_connect(str(site.directory / FRONTS[1]), f"ws://x/online?session={ann}") as socket:
+            await socket.send("a heartbeat")
+            await (await socket.ping())
             await site.until_online(ann, ["ann", "bob"])
         await site.until_online(ann, ["bob"])
         for _ in range(CAP):
@@ -292,6 +295,9 @@ async def test_no_cap_is_exceeded_under_kills_and_a_rolling_deploy(tmp_path: Pat
         prompts = [f"prompt{number}" for number in range(20)]
         await site.batch("PUT", "high/whole", ann, prompts)
         await site.batch("PUT", "low/cancelled", ann, prompts * 100)
+        await site.batch("PUT", "high/whole", ann, prompts)
+        with pytest.raises(httpx.HTTPStatusError, match="409"):
+            await site.batch("PUT", "high/whole", ann, ["another prompt"])
         await kill_a_front_end(site, ann)
         await site.batch("DELETE", "low/cancelled", ann)
         await kill_a_worker(site, ann, hosts_the_tenant=True)
@@ -347,6 +353,37 @@ async def test_a_session_ends_after_an_hour(monkeypatch: pytest.MonkeyPatch) -> 
         await cluster.advance(101)
         with pytest.raises(HTTPException, match="401"):
             await front["logged_in"](session)
+
+
+class Versioned(GenServer):
+    async def init(self, version: int) -> None:
+        self.version = version
+
+    @method(concurrent=True)
+    async def generate(self, tenant: str, prompt: str):
+        yield self.version
+
+
+@story
+async def test_the_stable_version_stands_in_for_a_frozen_canary(world) -> None:
+    generate = runpy.run_path(str(EXAMPLE / "worker.py"))["generate"]
+    front, stable, canary = await world.cluster(3)
+    for host, version in (stable, 1), (canary, 2):
+        await host.run(Versioned.start, version, name=via("pool", "models", meta={"model": "echo", "version": version}))
+    await asyncio.sleep(1)
+
+    async def version_for(route: dict) -> int:
+        (await front.node.maps.aopen("routes"))["echo"] = route
+        return await anext(generate(front.node, "acme", "echo", "tea"))
+
+    to_canary = {"stable": 1, "canary": 2, "share": 1}
+    assert await front.run(version_for, to_canary | {"share": 0}) == 1
+    assert await front.run(version_for, to_canary) == 2
+    canary.freeze(60)
+    lost = front.run(version_for, to_canary)
+    await asyncio.sleep(1)
+    assert await front.run(version_for, to_canary) == 1
+    lost.cancel()
 
 
 def test_the_example_is_short() -> None:
