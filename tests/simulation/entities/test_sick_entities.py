@@ -208,7 +208,21 @@ async def test_a_stuck_method_is_reported_once_with_its_stack(world):
         (line,) = [line for line in lines(world) if line.startswith(f"account {key!r} is stuck in {name} ")]
         assert f"in Account.{name}\n" in line
         assert line.endswith("in ask_the_bank")
+        assert "`barrel entities restart` ends it" in line
     reading.cancel()
+
+
+@story
+async def test_a_method_that_waits_for_the_store_is_not_to_be_restarted(world):
+    hosts = await hosts_of(world, 3)
+    await ask(hosts[0], "ann", "store")
+    (owner,) = [host for host in hosts if ("account", "store", "ok") in series(host, "calls")]
+    for host in hosts:
+        if host is not owner:
+            host.power_off()
+    await ask(owner, "ann", "store", timeout=15)
+    (line,) = [line for line in lines(world) if "is stuck in store" in line]
+    assert "Its store doesn't answer, so a restart wouldn't help" in line
 
 
 @story

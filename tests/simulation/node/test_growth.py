@@ -102,7 +102,7 @@ async def test_the_death_of_a_member_is_a_warning_and_its_exit_is_none(world, ca
     await asyncio.sleep(20)
     told = {(line.level, line.text) for line in world.log}
     assert (logging.INFO, f"{stopping.name} has stopped") in told
-    assert (logging.INFO, f"{dying.name} is down: {stopping.name} stops") in told
+    assert (logging.INFO, f"{dying.name} is disconnected: {stopping.name} stops") in told
     assert (logging.INFO, f"{stopping.name} is down: {stopping.name} stops") in told
     assert [text.split()[0] for level, text in told if level == logging.WARNING and "dead" in text] == [dying.name]
 

@@ -414,7 +414,8 @@ class Connections(Driver):
         lost = not agreed and action.reason in _LOST
         if lost:
             self._record_away(action.name, f"the connection was lost: {action.why}")
-        log.log(routine_level(action.name), "%s is down: %s", action.name, action.why, extra={"peer": action.name})
+        text = "%s is disconnected: %s" if action.reason == "net_kernel_terminated" else "%s is down: %s"
+        log.log(routine_level(action.name), text, action.name, action.why, extra={"peer": action.name})
         self._announce(lambda listener: listener.peer_down(channel, action.reason, lost=lost))
         self._want(action.name)
 

@@ -102,7 +102,7 @@ class HostDriver(Driver):
         self.machine = machine
         super().__init__(machine, context)
         self.kind = kind
-        self.health = Health(context, kind, options)
+        self.health = Health(context, kind, options, lambda key: self._waits.is_stalled(key))
         self.make = make
         self.options = options
         self._router = router

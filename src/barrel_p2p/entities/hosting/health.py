@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from heapq import nlargest
 from itertools import islice
@@ -131,8 +131,11 @@ class _Saving(Struct, gc=False):
 class Health:
     """The health of one kind on this host."""
 
-    def __init__(self, context: ServiceContext, kind: str, options: KindOptions) -> None:
+    def __init__(
+        self, context: ServiceContext, kind: str, options: KindOptions, waits_for_store: Callable[[Key], bool]
+    ) -> None:
         self.kind = kind
+        self._waits_for_store = waits_for_store
         self._is_late_by_design = options.max_running_reminders is not None
         self._context = context
         self._telemetry = context.telemetry
@@ -462,8 +465,12 @@ class Health:
     def _warn_stuck(self, activity: Activity) -> None:
         entity = self._busy[activity]
         method = activity.method.name
-        text = "is stuck in %s for %.0f s (mailbox: %d). `barrel entities restart` ends it. %sIt waits at\n%s"
-        advice = "The option concurrent_reminders lets calls run meanwhile. " if method == REMINDER else ""
+        text = "is stuck in %s for %.0f s (mailbox: %d). %s It waits at\n%s"
+        advice = "`barrel entities restart` ends it."
+        if self._waits_for_store(activity.key):
+            advice = "Its store doesn't answer, so a restart wouldn't help."
+        elif method == REMINDER:
+            advice += " The option concurrent_reminders lets calls run meanwhile."
         stack = "\n".join(_waits_at(entity))
         arguments = (activity.callback(), self._clock() - activity.began, entity.process.queued, advice, stack)
         self._problems.log("stuck", activity.key, method, Line(logging.WARNING, text, arguments))

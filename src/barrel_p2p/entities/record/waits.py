@@ -7,7 +7,7 @@ times out can then name that reason.
 from __future__ import annotations
 
 from collections import OrderedDict, defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from msgspec import Struct
@@ -88,9 +88,15 @@ class StoreWaits:
 
     def stalled_keys(self) -> Iterator[Key]:
         """Yield the keys that wait for longer than a working store takes."""
-        late = self._context.now() - REPORT_INTERVAL_S / 2
         for waits in self._waiting.values():
-            yield from (wait.key for wait in waits if wait.reason is not None or wait.since <= late)
+            yield from self._stalled_among(waits)
+
+    def is_stalled(self, key: Key) -> bool:
+        return any(each.id == key.id for each in self._stalled_among(self._waiting.get(key.part, ())))
+
+    def _stalled_among(self, waits: Iterable[Wait]) -> Iterator[Key]:
+        late = self._context.now() - REPORT_INTERVAL_S / 2
+        return (wait.key for wait in waits if wait.reason is not None or wait.since <= late)
 
     def _report(self) -> None:
         late = self._context.now() - REPORT_INTERVAL_S / 2
