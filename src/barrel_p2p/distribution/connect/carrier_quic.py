@@ -79,7 +79,6 @@ class QuicCarrier(Carrier):
         self.pin_writer = PinWriter(self.trust)
         self.keys = NodeKeys(lambda: self._own_identity, self.trust)
         self._certificate = certificate.load_or_create(self._data_dir.quic)
-        self._reset_key = reset_key.load_or_create(self._data_dir.quic, self._own_identity.seed)
 
     async def start(self, creation: int, owner: HandshakeOwner, make_channel: MakeChannel) -> Address:
         options, own = self._options, self._own_identity
@@ -104,7 +103,8 @@ class QuicCarrier(Carrier):
             exact_codec=options.codec(exact_empty_str=True),
             certificate=self._certificate.certificate_der,
             private_key=self._certificate.private_key_der,
-            reset_key=self._reset_key,
+            # Not in ``prepare``: ``list_former_members`` knows an earlier run by this file.
+            reset_key=await in_own_thread(reset_key.load_or_create, self._data_dir.quic, own.seed),
             on_accept=self._accept,
             idle_timeout_ms=options.net_ticktime_ms,
             keep_alive_ms=min(options.net_ticktime_ms // 4, KEEP_ALIVE_MS),
