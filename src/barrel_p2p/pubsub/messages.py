@@ -15,7 +15,6 @@ TIME_BYTES: Final = 8  # of the time of one message, a big-endian double
 CHUNK_BYTES: Final = 32 << 10  # a chunk is closed at this size
 FRAME_BYTES: Final = 128 << 10  # of the chunks of a frame, unless it has only one. A subscriber takes a millisecond
 
-#: One incarnation of a node: its name and its creation.
 #: One life of a node, from its start to its end: its name and its creation.
 Incarnation = tuple[Atom, int]
 
