@@ -95,7 +95,7 @@ test-free-threaded: test-threads  ## `make test-threads`, and then the quick tes
 	$(PYTEST_FREE_THREADED) -m "not slow" $(call workers,4)
 
 test-upgrade: releases erlang postgres  ## The files of every release; the programs and a rolling upgrade of the last one (TEST_ALL_RELEASES=1 builds all)
-	@$(PYTEST_UPGRADE) $(call workers,3)
+	@$(PYTEST_UPGRADE) $(CASES_OPTION) $(call workers,3)
 
 upgrade-fixtures: setup postgres  ## Let the releases write the missing archives of tests/upgrade/fixtures
 	TEST_WRITE_FIXTURES=1 $(PYTEST_UPGRADE) -k fixture
@@ -146,7 +146,7 @@ mutate: setup $(VENV)/.mutate  ## Small changes to a module that no test notices
 sim: setup  ## Simulated clusters of the protocol machines, faults included: the standard scenarios, as a table
 	$(BIN)/barrel sim --all
 
-sim-large: setup  ## The simulated tests that are too costly for CI (some ten minutes of CPU time)
+sim-large: setup  ## The simulated tests that are too large for `make test-all` (some ten minutes of CPU time)
 	$(PYTEST) -m large $(call workers,auto)
 
 sim-long: setup  ## The long forms, for a release: 200 whole nodes, a day beside a malicious member, 200 races for global names (some 90 minutes of CPU time)
@@ -322,10 +322,10 @@ test-slow-cpu-bound: setup programs
 	$(PYTEST) -m "cpu_bound and slow and not large" $(CASES_OPTION) $(call workers,auto)
 
 test-slow-real-time: setup programs
-	$(PYTEST) -m "slow and not cpu_bound" $(CASES_OPTION) $(call workers,4)
+	$(PYTEST) -m "slow and not cpu_bound" $(CASES_OPTION) $(call workers,$(if $(CASES_OPTION),6,4))  # Without the costly tests, most only wait.
 
 test-newest-erlang: setup newest
-	$(PYTEST_NEWEST_ERLANG) $(call workers,4)
+	$(PYTEST_NEWEST_ERLANG) $(CASES_OPTION) $(call workers,4)
 
 test-newest-python: setup newest
 	$(PYTEST_NEWEST_PYTHON) $(call workers,4)

@@ -107,6 +107,7 @@ def test_each_benchmark_has_its_own_help(name: str) -> None:
     assert text.startswith("usage: ") and "NAME --help" not in text
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 def test_each_load_is_offered_and_a_rate_that_was_not_kept_is_marked(tmp_path: Path) -> None:
     part = measured("load", "--tiny", "--only", "embedded-hot-1", into=tmp_path / "load.json")["embedded-hot-1"]
@@ -159,6 +160,7 @@ def test_each_payload_is_measured_beside_pickle(tmp_path: Path) -> None:
     assert counts["array_ms", "ours"] == counts["warm_array_ms", "ours"] == 5
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 def test_a_pool_is_measured_with_one_caller_and_with_fifty(tmp_path: Path) -> None:
     figures = measured("pool", "--seconds", "0.05", "--rounds", "1", into=tmp_path / "pool.json")

@@ -119,6 +119,7 @@ async def sender_that_exits_before_the_reader_starts(site, count):
     site.consume(await site.worker(), "jobs")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("scenario", "count"),
     [

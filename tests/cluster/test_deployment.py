@@ -268,6 +268,7 @@ def test_the_first_pod_becomes_ready_although_dns_has_no_record_at_its_start(tmp
         assert pods.init(0) == "the cluster is initialized\n"
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("prefix", ["10.99.0.", "fd99::"], ids=["IPv4", "IPv6 only"])
 def test_the_pods_of_a_stateful_set_keep_their_volumes_and_lose_no_call(tmp_path: Path, prefix: str) -> None:

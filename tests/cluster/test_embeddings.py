@@ -99,6 +99,7 @@ def test_neither_a_kill_nor_a_rolling_update_fails_a_request(service):
     assert max(errors) < 0.001
 
 
+@pytest.mark.costly
 def test_elixir_calls_the_pool(service, epmd):
     needs.program("elixir")
     assert "Elixir has got a vector of 384 numbers" in service.run("--elixir", **epmd.environment)

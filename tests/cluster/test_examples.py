@@ -69,6 +69,7 @@ def quoted(page: str, program: Path) -> bool:
     return f"```python\n# {program.name}\n{program.read_text()}```" in (ROOT / "docs" / "how-to" / page).read_text()
 
 
+@pytest.mark.costly
 def test_the_web_server_survives_the_death_of_the_node_that_it_calls(tmp_path: Path, start: Start) -> None:
     for program in (ROOT / "examples" / "web").glob("*.py"):
         shutil.copy(program, tmp_path)
@@ -165,6 +166,7 @@ def test_the_guide_on_jobs_quotes_its_example_whose_class_is_short() -> None:
     assert len(source[source.index("class Job") : source.index("class Invoice")].strip().splitlines()) <= 40
 
 
+@pytest.mark.costly
 @pytest.mark.timeout(600)
 def test_no_job_is_lost_or_billed_twice_under_twenty_kills(tmp_path: Path, start: Start) -> None:
     for program in (ROOT / "examples" / "jobs").glob("*.py"):

@@ -66,6 +66,7 @@ class Machine:
         return sum(map(float, counts))
 
 
+@pytest.mark.costly
 def test_the_archive_takes_uploads_obeys_its_flag_and_outlasts_an_outage(tmp_path: Path) -> None:
     with Switch(2) as switch, ExitStack() as stack:
         first, second = (Machine(host, tmp_path / host.address) for host in switch.hosts)

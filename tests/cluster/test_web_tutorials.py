@@ -88,6 +88,7 @@ def test_an_example_is_short(name: str, most: int) -> None:
     assert 0 < len(lines) <= most
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 def test_an_agent_streams_through_an_update_and_wakes_after_a_restart(programs: Programs) -> None:
     def start(*names: str) -> dict[str, str]:
@@ -140,6 +141,7 @@ def test_an_agent_streams_through_an_update_and_wakes_after_a_restart(programs: 
     block_until(lambda: status(urls["one"])["history"][-2:] == ["You said: bye ", "Is there anything else?"], 90)
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 def test_the_chat_goes_on_in_a_browser_while_the_node_of_its_room_is_killed(programs: Programs) -> None:
     chromium = needs.program("chromium")
@@ -197,6 +199,7 @@ def test_the_chat_goes_on_in_a_browser_while_the_node_of_its_room_is_killed(prog
             expect(ann.locator("li")).to_have_count(4)
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 def test_the_chat_leaves_a_reader_in_place_and_says_that_its_room_is_unavailable(programs: Programs) -> None:
     chromium = needs.program("chromium")
@@ -291,6 +294,7 @@ def test_two_browsers_talk_through_channels_while_a_third_worker_is_killed(progr
             assert all(line.startswith("INFO:") for line in programs.log(name)[before:].splitlines())
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 def test_a_fleet_scales_and_restarts_without_a_failed_request_and_shows_its_sickness(programs: Programs) -> None:
     from playwright.sync_api import expect, sync_playwright

@@ -143,6 +143,7 @@ def shop(tmp_path):
     print(shop.log())
 
 
+@pytest.mark.costly
 def test_each_user_has_one_cart_while_the_workers_of_uvicorn_die_reload_and_change_in_number(shop):
     # uvicorn abandons a reload if a new worker doesn't start within this timeout.
     words = ("uvicorn", "--port", "0", "--timeout-worker-healthcheck", str(START_S), "--no-access-log", "--workers")

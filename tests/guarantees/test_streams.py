@@ -190,6 +190,7 @@ async def test_within_one_node(rule):
         await rule(cluster.nodes[0], Server(cluster.nodes[0]))
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @story
 async def test_between_distant_nodes(world, monkeypatch):

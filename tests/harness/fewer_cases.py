@@ -1,6 +1,7 @@
-"""With ``--fewer-cases``, a test with several parameters runs with each value, but not with each combination.
+"""``--fewer-cases`` keeps the slow stages of CI short. ``make test-all`` and ``make release-check`` don't use it.
 
-The slow stages of CI use it. ``make release-check`` runs all combinations.
+It leaves out the tests marked ``costly``. A test with several parameters runs with each value, but not with each
+combination.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ Case = TypeVar("Case")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--fewer-cases", action="store_true", help="run each value of a parameter, not each combination")
+    parser.addoption("--fewer-cases", action="store_true", help="skip costly tests and combinations of parameters")
 
 
 @pytest.hookimpl(trylast=True)  # after the selection by markers
@@ -24,7 +25,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         return
     functions = defaultdict(dict)
     for item in items:
-        functions[item.nodeid.partition("[")[0]][item] = _values(item)
+        if not item.get_closest_marker("costly"):
+            functions[item.nodeid.partition("[")[0]][item] = _values(item)
     kept = {item for cases in functions.values() for item in covering(cases)}
     config.hook.pytest_deselected(items=[item for item in items if item not in kept])
     items[:] = [item for item in items if item in kept]

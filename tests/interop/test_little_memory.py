@@ -120,6 +120,7 @@ OVER_TCP = [a_large_answer_over_tcp, a_large_message, a_large_list]
 CASES = [a_compressed_term, a_large_answer, a_large_message_over_quic, *OVER_TCP]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("case", CASES)
 def test_little_memory_costs_a_message_and_not_the_node(epmd: Epmd, tmp_path: Path, case: object) -> None:
     name = case.__name__  # type: ignore[attr-defined]

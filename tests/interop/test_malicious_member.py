@@ -94,6 +94,7 @@ async def drain(eve: ForeignNode, ears: Eve) -> None:
         ears.hear(*await eve.recv_message())
 
 
+@pytest.mark.costly
 def test_a_node_lives_through_thousands_of_terms_of_a_malicious_member(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

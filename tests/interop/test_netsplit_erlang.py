@@ -301,6 +301,7 @@ def test_both_sides_hear_of_a_split_once_and_find_each_other_after_it(
     assert pair.heard(1.0) == [[], []]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("carrier", "mute"), [("tcp", "left"), ("tcp", "right"), ("quic", "left")])
 def test_a_wire_that_is_cut_one_way_is_cut(
     wire: Wire, stack: ExitStack, tmp_path: Path, carrier: str, mute: str

@@ -335,6 +335,7 @@ async def test_a_member_can_speak_for_nobody_else_and_stays_away_longer_each_tim
     assert await alice.ping(bob.name)
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 async def test_a_member_that_sends_a_million_new_atoms_harms_nobody(stack: AsyncExitStack, tmp_path: Path) -> None:
     """The atoms that were met are only a cache: her channel goes on, and others have their own new atoms."""

@@ -51,6 +51,7 @@ async def flood_erlang(erlang: Erlang) -> None:
     spawn(flood)
 
 
+@pytest.mark.costly
 async def test_a_million_messages_each_way_at_once_and_in_order(node: Node, erlang: Erlang) -> None:
     await load(erlang, "volume")
     await flood_erlang(erlang)

@@ -31,6 +31,7 @@ def search(directory: Path, model: str, macros: str) -> str:
     return done.stdout
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(
     ("model", "macros"),
     [

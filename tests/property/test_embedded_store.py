@@ -91,6 +91,7 @@ CHANGES = st.none() | st.tuples(st.integers(0, 300), st.integers(0, 2), st.binar
 ENCODED = st.builds(mutated, st.deferred(messages), CHANGES)
 
 
+@pytest.mark.costly
 @settings(max_examples=settings().max_examples // 3)
 @given(st.lists(st.tuples(ENCODED, st.sampled_from([0, 0, 0.1])), min_size=8, max_size=16))
 def test_no_message_of_a_member_raises_an_error(script):

@@ -66,6 +66,7 @@ async def story(world):
     await check_convergence(copies, last)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_a_map_outlives_ten_minutes_of_partition(seed):
     lossy_world(seed, loss=0.02).play(story)

@@ -60,6 +60,7 @@ class Mixed(ReplicaWorld):
         self.heal()
 
 
+@pytest.mark.costly
 def test_mixed_replicas_agree() -> None:
     for seed in range(400):
         mixed = Mixed(seed)

@@ -170,6 +170,7 @@ async def meet(node: Node, context: ssl.SSLContext, name: Atom, damage: Damage) 
         await TlsPeer(await accepted.get(), context, name, damage).run()
 
 
+@pytest.mark.costly
 @pytest.mark.hypothesis
 @pytest.mark.parametrize("dials", [True, False], ids=["peer dials", "node dials"])
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3], ids=["1.2", "1.3"])

@@ -46,7 +46,7 @@ def test_a_feature_is_a_word_in_the_singular_or_plural(feature, test, is_selecte
 
 
 @pytest.mark.slow
-def test_fewer_cases_keep_each_value_and_each_row_of_a_table(tmp_path):
+def test_fewer_cases_keep_each_value_and_each_row_of_a_table_but_no_costly_test(tmp_path):
     (tmp_path / "test_shop.py").write_text(
         """
 import pytest
@@ -61,6 +61,9 @@ def test_product(fault, store): ...
 def test_table(left, right): ...
 
 def test_plain(): ...
+
+@pytest.mark.costly
+def test_at_scale(): ...
 """
     )
     command = [sys.executable, "-m", "pytest", "-p", "harness.fewer_cases", "--fewer-cases", "--collect-only", "-q"]

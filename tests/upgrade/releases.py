@@ -88,10 +88,6 @@ def between(first: str, last: str = RELEASES[-1]) -> tuple[str, ...]:
     return tuple(each for each in since(first) if last in since(each) and each in COMMITS)
 
 
-#: For a costly variant of a test whose other variant runs in CI.
-only_before_a_release = pytest.mark.skipif(not TRIES_ALL, reason="only TEST_ALL_RELEASES=1 runs this variant")
-
-
 def needs_release(commit: str) -> pytest.MarkDecorator:
     return pytest.mark.skipif(commit not in COMMITS, reason=f"only TEST_ALL_RELEASES=1 builds {commit}")
 

@@ -2,6 +2,8 @@
 
 from contextlib import ExitStack
 
+import pytest
+
 from upgrade.releases import TODAY
 from upgrade.running import Program, addresses
 
@@ -9,6 +11,7 @@ NAMES = ["old@127.0.0.1", "new@127.0.0.1", "newer@127.0.0.1"]
 WRITES = 600  # of each kind, by each node
 
 
+@pytest.mark.costly
 def test_all_nodes_write_at_once(tmp_path, last_release):
     peers = addresses(NAMES)
     with ExitStack() as stack:

@@ -109,6 +109,7 @@ def hosts(tmp_path):
         yield Hosts(tmp_path, stack)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("way", ["node by node", "stopped"])
 def test_a_cluster_of_several_machines_is_upgraded_without_init(way, tmp_path, last_release):
     with ExitStack() as stack:
@@ -129,6 +130,7 @@ def test_a_cluster_of_several_machines_is_upgraded_without_init(way, tmp_path, l
         hosts.check_states(hosts.running[names[0]])
 
 
+@pytest.mark.costly
 def test_hosts_with_a_quorum_are_upgraded_one_by_one(hosts, last_release):
     hosts.kind = {"quorum": 2}
     hosts.options["lease_ms"] = 4000  # with a quorum, each new host waits for a lease
@@ -139,6 +141,7 @@ def test_hosts_with_a_quorum_are_upgraded_one_by_one(hosts, last_release):
     hosts.check()
 
 
+@pytest.mark.costly
 def test_hosts_with_empty_disks_replace_the_old_ones_and_give_way_to_them_again(hosts, last_release):
     hosts.add(last_release, *NAMES)
     for release in (TODAY, last_release):
@@ -161,6 +164,7 @@ def test_a_host_of_the_last_release_joins_and_stops_or_dies(hosts, last_release)
     hosts.check()
 
 
+@pytest.mark.costly
 def test_a_host_of_the_last_release_joins_after_a_collection_and_is_upgraded(hosts, last_release):
     hosts.options["contact_nodes"] = [BERLIN]
     hosts.add(TODAY, BERLIN, LISBON)

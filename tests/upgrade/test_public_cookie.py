@@ -5,7 +5,7 @@ from contextlib import ExitStack
 import pytest
 
 from harness.net.switch import Switch
-from upgrade.releases import TODAY, V0_12_0, built, only_before_a_release
+from upgrade.releases import TODAY, V0_12_0, built
 from upgrade.running import Program, addresses
 
 SECRET = "the-secret-to-which-the-cluster-moves"
@@ -31,6 +31,7 @@ class Cluster(ExitStack):
             assert program.ask("reach", nodes) == [], program
 
 
+@pytest.mark.costly
 def test_on_one_machine_both_releases_find_the_secret_of_the_user(tmp_path, last_release):
     peers = addresses([f"{name}@127.0.0.1" for name in ("ann", "ben", "cem")])
     with Cluster(tmp_path, peers, {}) as cluster:
@@ -51,7 +52,8 @@ def test_on_one_machine_a_stopped_cluster_of_0_12_0_needs_no_secret(tmp_path, ol
     run(TODAY)
 
 
-@pytest.mark.parametrize("network", [pytest.param("loopback", marks=only_before_a_release), "namespaces"])
+@pytest.mark.costly
+@pytest.mark.parametrize("network", ["loopback", "namespaces"])
 def test_the_steps_of_the_manual_also_suit_clients_and_nodes_that_have_never_met(network, tmp_path, last_release):
     with ExitStack() as stack:
         if network == "loopback":

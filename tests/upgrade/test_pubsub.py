@@ -7,6 +7,8 @@ import json
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
+
 from barrel_p2p import receive
 from barrel_p2p.pubsub.send_window import MAX_DIRECT
 from harness.cluster import Cluster, run
@@ -57,6 +59,7 @@ def test_messages_pass_between_releases_once(tmp_path: Path, last_release: Relea
     run(story, tmp_path)
 
 
+@pytest.mark.costly
 def test_a_cluster_with_subscribing_clients_is_upgraded_under_load(tmp_path: Path, last_release: Release) -> None:
     names = [f"chat-{number}@127.0.0.1" for number in range(3)]
     peers = addresses(names)

@@ -15,6 +15,7 @@ NAMES = [BERLIN, LISBON] = ["till-berlin@127.0.0.1", "till-lisbon@127.0.0.1"]
 IDS = 300  # They fill several pages.
 
 
+@pytest.mark.costly
 def test_pages_pass_between_the_releases(last_release, tmp_path):
     peers, hosts = addresses(NAMES), {}
 

@@ -15,7 +15,7 @@ from contextlib import ExitStack
 import pytest
 
 from harness.erlang.nodes import Epmd
-from upgrade.releases import TODAY, only_before_a_release
+from upgrade.releases import TODAY
 from upgrade.running import Program, addresses
 from upgrade.scripts.samples import KEYS, describe
 
@@ -193,8 +193,9 @@ class Cluster:
         return {part: view[part] for part in ("places", "catalogue")}
 
 
+@pytest.mark.costly
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("carrier", ["barrel_p2p", pytest.param("inet_tcp", marks=only_before_a_release)])
+@pytest.mark.parametrize("carrier", ["barrel_p2p", "inet_tcp"])
 def test_three_nodes_are_upgraded_one_by_one_under_load(carrier, last_release, tmp_path):
     with ExitStack() as stack:
         cluster = Cluster(tmp_path, carrier, stack)

@@ -3,6 +3,8 @@
 import os
 import subprocess
 
+import pytest
+
 from harness.samples import seeds
 from upgrade.releases import TODAY
 from upgrade.running import SCRIPTS
@@ -15,6 +17,7 @@ def lines_of(release):
     return subprocess.check_output(command, env=os.environ | {"PYTHONHASHSEED": "0"}, text=True).splitlines()
 
 
+@pytest.mark.costly
 def test_random_values_and_damaged_structs_give_the_same_results(last_release):
     expected = lines_of(last_release)
     assert len(expected) > 10 * len(SEEDS)

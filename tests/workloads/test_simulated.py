@@ -31,6 +31,7 @@ async def work(world, host, rhythm):
         await asyncio.sleep(job_s + pause_s)
 
 
+@pytest.mark.costly
 @seeds
 @pytest.mark.parametrize(
     ("size", "rhythm", "budget"),
@@ -95,6 +96,7 @@ def test_a_hundred_clients_call_subscribe_and_are_replaced(seed):
     World(seed).play(story)
 
 
+@pytest.mark.costly
 @seeds
 def test_pods_are_replaced_under_new_names(seed):
     async def story(world):

@@ -95,6 +95,7 @@ def ask(shell: Shell, node: str, function: str, *arguments: str):
     return json.loads(shell.run("call", node, "shop", function, *arguments, "--timeout", "55", "--json"))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("run", seeds(1, for_release=5))
 def test_orders_that_are_backed_up_under_load_have_all_their_money(shell: Shell, run: int) -> None:
     """The orders go on during each round, and lengthen the next one. So a run has only a few rounds."""

@@ -222,6 +222,7 @@ async def test_several_nodes_live_in_one_program(cluster: Cluster) -> None:
         assert a.options.cookie == COOKIE
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.usefixtures("carrier")
 async def test_nodes_that_dial_each_other_again_and_again_are_not_refused(cluster: Cluster) -> None:

@@ -14,6 +14,7 @@ HOSTS = ["one@127.0.0.1", "two@127.0.0.1", "three@127.0.0.1"]
 CALLERS = {"old@127.0.0.1": 1, "new@127.0.0.1": 2}
 
 
+@pytest.mark.costly
 def test_an_update_and_its_rollback_lose_no_call_and_no_field(tmp_path, monkeypatch):
     monkeypatch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)  # else compiling takes half the time of the test
     monkeypatch.setenv("PYTHONPYCACHEPREFIX", str(tmp_path / "bytecode"))

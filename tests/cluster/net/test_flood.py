@@ -30,6 +30,7 @@ async def echo() -> None:
         send(who, number)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("then", ["nothing", "stall", "hang-up"])
 async def test_peers_live_on_and_strangers_get_in(tmp_path: Path, then: str) -> None:
     async def comes_in(alice: Node, number: int) -> None:

@@ -69,6 +69,7 @@ def until_packets_fill(mtu: int, nodes: tuple[Python, Python]) -> None:
     block_until(lambda: all(mtu - 100 < packet_size(node) < mtu for node in nodes), 60)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("change", ["hop", "interface", "migration"])
 def test_jumbo_frames_are_used_until_the_path_shrinks(switch: Switch, tmp_path: Path, change: str) -> None:
     with connected(tmp_path, switch.hosts) as nodes:

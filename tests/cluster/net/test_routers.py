@@ -94,6 +94,7 @@ def packet_size(node: Python) -> int:
     return int(node.eval("node.path_stats(peer).mtu"))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("mtu", [1280, 1420])
 def test_all_calls_are_answered_across_a_narrow_link(
     router: Router, tmp_path: Path, capfd: pytest.CaptureFixture[str], mtu: int
@@ -106,6 +107,7 @@ def test_all_calls_are_answered_across_a_narrow_link(
         assert all(1200 <= packet_size(node) <= mtu - HEADERS[router.version] for node in nodes)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("size", [1400, 1 << 20], ids=["one packet", "bulk"])
 def test_a_path_narrows_while_it_is_in_use(
     router: Router, tmp_path: Path, capfd: pytest.CaptureFixture[str], size: int

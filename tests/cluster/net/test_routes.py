@@ -248,6 +248,7 @@ def test_the_way_that_a_hook_has_chosen_stays(tmp_path: Path, choice: str) -> No
         assert laptop.eval(f"len(asked), node.path_stats('{HUB}').migrations") == "(1, 0)"
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("why", ["it listens on one address", "the hub has dialled another", "the hub has a socket"])
 def test_an_accepted_connection_stays_where_somebody_has_put_it(tmp_path: Path, why: str) -> None:
     options = {"listen_host": "10.1.0.2"} if why == "it listens on one address" else {}

@@ -290,6 +290,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")
 async def test_two_hundred_clients_leave_the_process_as_ten_do(cluster: Cluster) -> None:

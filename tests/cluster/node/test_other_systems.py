@@ -50,6 +50,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("dialer", ["alice", "bob"])
 def test_a_node_starts_and_a_closed_port_tells_it_of_a_dead_peer(tmp_path: Path, dialer: str) -> None:

@@ -115,6 +115,7 @@ STORIES = [
 ]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("name", [story.__name__ for story in STORIES])
 def test_on_a_small_disk(name, tmp_path):
     skip_without_namespaces()

@@ -100,6 +100,7 @@ async def test_a_killed_neighbour_is_told_and_replaced(cluster: Cluster) -> None
     await until(lambda: seed.active_view() == [other.name])
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 async def test_twenty_nodes_join_broadcast_and_survive_deaths_and_a_split(tmp_path: Path) -> None:
     async with new_cluster(tmp_path, 110) as cluster:
@@ -181,6 +182,7 @@ async def test_an_open_stream_keeps_its_channel(cluster: Cluster, carrier: str) 
     await until(lambda: set(far.nodes()) == set(far.active_view()), 30)  # the neighbours may change meanwhile
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 async def test_fifty_channels_on_demand_are_collected_and_all_answer_again(cluster: Cluster) -> None:
     options: dict[str, Any] = {"dist_gc_sweep_period_ms": 200, "dist_gc_min_age_ms": 500}

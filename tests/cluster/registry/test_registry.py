@@ -361,6 +361,7 @@ async def test_a_node_that_stops_is_dead_at_once(cluster: Cluster) -> None:
     await until(lambda: not service_of(bob, Membership).table.alive(guest.name), 3)
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 async def test_twenty_nodes_agree_and_survive_deaths(tmp_path: Path) -> None:
     async with new_cluster(tmp_path, 110) as cluster:

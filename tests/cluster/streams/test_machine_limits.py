@@ -112,6 +112,7 @@ STORIES = [
 ]
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("name", [story.__name__ for story in STORIES])
 def test_on_a_machine_of_its_own(name, tmp_path):
     skip_without_namespaces()

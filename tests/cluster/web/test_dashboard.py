@@ -356,6 +356,7 @@ def test_the_command_takes_its_token_from_a_private_file(shell: Shell) -> None:
     assert TOKEN not in shell.run(*words[:-1], TOKEN, status=2)
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 def test_clicks_show_the_details_of_nodes(shell: Shell) -> None:
     chromium = needs.program("chromium")

@@ -366,6 +366,7 @@ async def test_only_a_host_that_stays_away_gets_the_advice_to_forget_it(cluster,
         await expect(rows.first).to_contain_text("forget-host")
 
 
+@pytest.mark.costly
 async def test_an_open_page_says_that_a_restart_of_the_command_has_changed_its_link(tmp_path):
     chromium = needs.program("chromium")
     from playwright.async_api import async_playwright

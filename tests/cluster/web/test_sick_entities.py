@@ -86,6 +86,7 @@ async def first_screen(node, chromium):
         await serving
 
 
+@pytest.mark.costly
 async def test_three_sick_entities_are_found_among_ten_thousand(tmp_path, caplog, monkeypatch):
     chromium = needs.program("chromium")
 

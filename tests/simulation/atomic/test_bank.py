@@ -280,6 +280,7 @@ async def run_bank(world):
     assert {key: await host.run(Account.ref(key, timeout=120).add, 0) for key in ACCOUNTS} == expected
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("seed", seeds(1, first=1, for_release=2))
 @pytest.mark.parametrize("has_segments", [True, False], ids=["with segments", "with ids that expire at once"])
 def test_every_transfer_ends_the_money_is_exact_and_no_reply_stays_held(seed, has_segments, monkeypatch, tmp_path):

@@ -397,6 +397,7 @@ async def test_finished_reminders_take_no_room_while_a_late_call_could_still_arr
 # --- no run waits for its own replies ---------------------------------------------------------------------------------
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @either_place
 @story

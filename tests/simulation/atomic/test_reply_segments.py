@@ -183,6 +183,7 @@ async def test_a_busy_key_keeps_a_small_record_and_reads_nothing_for_a_new_id(wo
         await host.run(add, 1, amount=2)
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @story
 async def test_the_work_for_a_call_does_not_grow_with_the_ids_of_its_key(world):

@@ -404,6 +404,7 @@ async def churn(world, *, kills):
     return fired
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_each_reminder_fires_once_while_nodes_join_stop_and_restart(seed):
@@ -411,6 +412,7 @@ def test_each_reminder_fires_once_while_nodes_join_stop_and_restart(seed):
     assert [key for key, count in fired.items() if count > 1] == []
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_each_reminder_fires_and_no_cancelled_one_while_nodes_are_killed(seed):

@@ -75,6 +75,7 @@ class Ticks(list):
 # --- schedules --------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_job_of_every_second_misses_no_run_through_kills_and_a_rolling_restart(seed):

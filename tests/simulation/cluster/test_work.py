@@ -119,6 +119,7 @@ async def reminders(world, *faults):
     return fired
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_reminder_fires_once_if_no_node_fails(seed):
     assert set(lossy_world(seed).play(reminders).values()) == {1}

@@ -133,6 +133,7 @@ async def test_a_reminder_that_kills_its_hosts_is_counted_and_waits_ever_longer(
     assert any("ended with its" in detail for detail in listed)
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @each_kind
 @story
@@ -154,6 +155,7 @@ async def test_long_jobs_that_die_with_a_deadly_one_all_finish(world, kind):
     assert given_up == ["bad"]
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("store", [None, Database], ids=["embedded", "database"])
 @story
@@ -174,6 +176,7 @@ async def test_one_deadly_job_among_many_is_given_up_and_the_others_finish(world
     assert given_up == [50]
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @each_kind
 @story

@@ -142,6 +142,7 @@ async def test_a_reminder_that_another_host_has_woken_waits_for_a_slot_too(world
     assert office.most == 2 and len(office.runs) == 6
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @either_store
 @story
@@ -177,6 +178,7 @@ async def test_the_gauges_show_reminders_that_wait_for_a_backup_without_any_limi
     assert await gauges(host) == (0, 0) and len(office.runs) == 3
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @either_store
 @either_mode
@@ -198,6 +200,7 @@ async def test_a_stop_an_added_host_and_a_kill_concern_only_the_running_jobs(wor
     assert sum(number > 1 for _, _, number, _ in office.runs) <= 2 == office.most
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @story
 async def test_the_limit_holds_on_a_host_that_returns(world):

@@ -216,6 +216,7 @@ async def test_a_broken_path_stalls_no_kind_with_a_quorum(world):
     await counts(hosts)
 
 
+@pytest.mark.costly
 @story
 async def test_hosts_that_are_no_neighbours_notice_their_broken_path_by_a_call(world):
     hosts = await with_disks(world, 9)

@@ -24,6 +24,7 @@ def test_an_example_is_short_and_has_no_loop(name, most):
     assert not [node for node in ast.walk(ast.parse(text)) if isinstance(node, (ast.While, ast.For, ast.Try))]
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @story
 async def test_exactly_the_silent_devices_raise_their_alarm(world, capsys):
@@ -44,6 +45,7 @@ async def test_exactly_the_silent_devices_raise_their_alarm(world, capsys):
     assert sorted(capsys.readouterr().out.splitlines()) == [f"device-{n} is offline" for n in range(0, 100, 10)]
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @story
 async def test_money_and_stock_stay_exact_through_kills_of_each_host(world):

@@ -342,6 +342,7 @@ async def test_a_reminder_does_not_wait_for_the_next_scan_if_its_write_seemed_to
     assert failed and len(sent) == 1
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @story
 async def test_a_host_holds_only_its_own_reminders_that_are_due_soon(world, sent, monkeypatch):

@@ -80,6 +80,7 @@ async def test_distant_copies_converge_within_seconds_and_then_hold_no_connectio
         assert not before & extra_connections()
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @story
 async def test_synced_gathers_the_copies_of_all_members_without_dialling_them(world):
@@ -265,6 +266,7 @@ class Game(GenServer):
         return "welcome"
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @story
 async def test_a_distant_node_finds_a_service_of_any_name_at_once_and_hears_of_its_end(world):

@@ -53,6 +53,7 @@ async def test_malformed_heartbeats_close_only_their_channel(world):
     assert not [line for line in world.log if "counts as dead" in line.text]
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @story
 async def test_after_a_split_all_far_leases_end_and_no_near_one(world):

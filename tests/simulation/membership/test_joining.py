@@ -34,6 +34,7 @@ def reached_from(world, host):
 # --- cold starts ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1, 21))
 def test_six_nodes_are_one_cluster_before_any_is_ready(seed):

@@ -228,6 +228,7 @@ async def random_history(world):
     await asyncio.gather(*tasks)
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, first=1))
 def test_all_features_work_within_two_leases_after_the_last_fault(seed):

@@ -116,6 +116,7 @@ async def test_a_lookup_does_not_wait_for_a_contact_that_is_off(world):
         await new.run(call, global_("clerk"), "hello", 1)
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("candidates", [3, 15])
 def test_a_leader_with_a_quorum_hands_over_within_a_second_between_regions(candidates):

@@ -30,6 +30,7 @@ async def the_only_neighbour_fails(world):
     return True
 
 
+@pytest.mark.costly
 def test_connected_members_keep_their_leases_when_their_only_neighbour_falls_silent():
     outcomes = (World(seed).play(the_only_neighbour_fails) for seed in range(200))  # few seeds make such a neighbour
     assert len(list(islice(filter(None, outcomes), 2))) == 2

@@ -51,6 +51,7 @@ def series(host, name):
     return dict(host.node.telemetry.metrics()[f"barrel_p2p.{name}"].series)
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("end", ["failed", "dead", "stopped"])
 @story

@@ -303,6 +303,7 @@ async def test_a_client_gets_the_topics_only_when_it_publishes_and_loses_nothing
     assert 80_000 < sum(received_by(client, sent)) < 140_000
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @story
 async def test_subscriptions_count_at_once_while_clients_and_faults_change_the_overlay(world):

@@ -51,6 +51,7 @@ def content(host, name):
     return host.disk.backup().get(name, b"")
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("seed", seeds(3, for_release=20))
 def test_a_hung_disk_on_one_of_three_hosts_fails_no_call_and_ends_no_lease(seed):
     def app(node):

@@ -40,6 +40,7 @@ async def test_a_ready_node_has_the_services_and_groups(world, age_s):
     assert picture(agent.node) == (3, 1)
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize(("age_s", "know_each_other"), [(0, False), (45, False), (45, True)])
 @pytest.mark.parametrize("seed", seeds(1, for_release=20))

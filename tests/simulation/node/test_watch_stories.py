@@ -201,6 +201,7 @@ async def random_faults(world):
         assert set(map(repr, contact.node.registry.lookup("worker"))) == services - {"None"}
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("seed", seeds(3, for_release=100))
 def test_the_pictures_equal_the_plain_reads(seed):
     World(seed).play(random_faults)
@@ -214,6 +215,7 @@ class Worker(GenServer):
         return self_pid()
 
 
+@pytest.mark.costly
 @story
 async def test_a_worker_that_was_hidden_by_its_former_connection_is_announced(world):
     contact, *hosts = await world.cluster(12)

@@ -30,6 +30,7 @@ def test_fifty_nodes_recover_from_chaos(seed: int) -> None:
     assert chaos.reliability > 0.8  # up to half of the nodes are cut off for up to half a minute, again and again
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 def test_a_split_cluster_becomes_one_again() -> None:
     report = run("partition")
@@ -48,6 +49,7 @@ def test_links_are_mended_where_messages_get_lost() -> None:
     assert report.phases["end"].one_sided <= 4
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_split_heals_although_all_nodes_but_the_contacts_were_replaced_meanwhile(seed: int) -> None:

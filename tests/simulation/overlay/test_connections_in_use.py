@@ -10,6 +10,7 @@ from harness.stories import story
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.costly
 @story
 async def test_a_used_connection_stays_for_five_minutes(world):
     hosts = await world.cluster(7)  # One node always has a free place, and keeps asking the others.
@@ -32,6 +33,7 @@ async def test_a_kept_connection_is_never_idle(world):
         assert len(device.node.nodes()) == len(others)
 
 
+@pytest.mark.costly
 @story
 async def test_a_seed_keeps_no_connection_for_the_nodes_that_joined_through_it(world):
     seed = await world.start("seed")

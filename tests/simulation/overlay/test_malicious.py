@@ -32,6 +32,7 @@ def minutes(number: int, *, per_minute: float = 600.0) -> Scenario:
     )
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 def test_a_malicious_member_harms_nobody() -> None:
     """The checkers run all the time. A broken promise fails the test. ``make sim-long`` simulates a day."""
@@ -47,6 +48,7 @@ def test_a_malicious_member_harms_nobody() -> None:
         assert report.refused[reason], reason
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_a_malicious_member_causes_the_rare_refusals_with_any_seed(seed: int) -> None:
@@ -54,6 +56,7 @@ def test_a_malicious_member_causes_the_rare_refusals_with_any_seed(seed: int) ->
     assert run(plan, seed=seed).refused.keys() >= {"share_full", "too_many", "bad_shape", "bad_dots", "bad_stamp"}
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 def test_a_node_beside_a_malicious_member_finds_other_neighbours() -> None:
     """With three neighbours each, a node may be left with no other neighbour than the malicious member."""
@@ -83,6 +86,7 @@ def test_five_members_do_not_cut_a_node_off(seed: int) -> None:
     assert [group.complete for group in report.broadcasts] == [30]
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 def test_a_besieged_node_keeps_honest_neighbours_although_its_neighbours_restart() -> None:
     plan = load("siege")

@@ -169,6 +169,7 @@ async def test_a_burst_that_fits_its_timeouts_only_waits(world, keys, timeout):
     assert database.most_under_way < 150
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize(("place", "load"), [("other node", 3), ("same node", 10)])
 @story
@@ -190,6 +191,7 @@ async def test_a_rush_of_new_keys_is_served_at_capacity(world, place, load):
     assert seen["casts"] == [0, 1, 2]
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @both
 @story
@@ -208,6 +210,7 @@ async def test_a_rush_of_keys_whose_init_waits_for_a_pool_is_served_at_capacity(
     assert are_refusals(filter(None, late))
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("rates", [[60], [30, 60, 120]])
 @story
@@ -311,6 +314,7 @@ async def test_a_host_is_behind_before_its_callers_reject_calls(world, monkeypat
     assert told
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @both
 @story
@@ -359,6 +363,7 @@ class Ledger(Entity):
         self.entries.append(entry)
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("event", ["join", "stop", "kill"])
 @story
@@ -406,6 +411,7 @@ async def test_refusals_double_and_reorder_nothing_while_keys_move(world, event)
         assert all(isinstance(error, CallTimeout) for error in errors.values())
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @both
 @story

@@ -245,6 +245,7 @@ async def test_a_hot_key_stays_at_its_capacity_if_each_call_takes_much_of_its_ti
     assert outcomes[20 * rate :].count(None) >= 0.8 * 60 / seconds
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @story
 async def test_the_slow_link_of_one_caller_costs_the_starts_of_another_nothing(world):

@@ -229,6 +229,7 @@ async def test_values_compare_as_terms_and_the_error_lists_them(world):
     assert not raised.value.may_have_run
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["start", "update"])
 @story

@@ -269,6 +269,7 @@ async def test_the_metrics_count_each_batch_once(world):
     assert (values["barrel_p2p_batch_size_count"], values["barrel_p2p_batch_size_sum"]) == (4, 11)
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("timeout", [0.5, 2])
 @story

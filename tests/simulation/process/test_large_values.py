@@ -276,6 +276,7 @@ WAYS = [
 ]
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("way", WAYS, ids=lambda way: "-".join((way[0].__name__, *way[1:])))
 @story

@@ -333,6 +333,7 @@ async def test_a_message_that_is_too_large_for_one_node_holds_back_no_other(worl
     assert labels(got) == [1] and dropped(alice) == {"too_large": 1}
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @story
 async def test_many_subscribers_need_no_further_connections(world):

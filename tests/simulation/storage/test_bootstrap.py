@@ -38,6 +38,7 @@ async def seed_and_hosts(world, *, seed_app=None, **options):
 # --- a contact that returns empty -------------------------------------------------------------------------------------
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("seed_app", [None, app], ids=["the seed hosts nothing", "the seed is a host"])
 @pytest.mark.parametrize(("end", "away"), [("stop", 0), ("stop", 22), ("kill", 3), ("kill", 130), ("power_off", 40)])
@@ -77,6 +78,7 @@ async def test_hosts_that_have_restarted_without_their_seed_find_it_too(world):
     assert await ask(new, None, timeout=30) == [["before"]] * len(KEYS)
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @story
 async def test_a_large_cluster_finds_its_seed_with_as_few_dials_as_a_small_one(world):

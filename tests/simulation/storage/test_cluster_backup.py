@@ -196,6 +196,7 @@ def settings(host):
 # --- what a backup has ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize(("size", "make_store"), [(3, lambda: None), (6, lambda: None), (2, Database)])
 @story
 async def test_everything_returns_into_empty_disks(world, tmp_path, size, make_store):
@@ -251,6 +252,7 @@ async def test_a_restore_names_what_differs_and_overwrites_it_on_request(world, 
     assert Counter(map(repr, shop.events)) == Counter(map(repr, FIRED))
 
 
+@pytest.mark.costly
 @story
 async def test_large_states_and_a_replica_that_lags_are_read_whole(world, tmp_path):
     shop, hosts, ops = await open_shop(world, tmp_path)
@@ -367,6 +369,7 @@ async def test_the_pause_ends_by_itself_if_the_command_dies(world, tmp_path, dea
     assert Counter(map(repr, shop.events)) == Counter(map(repr, FIRED))
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("change", ["restart", "newcomer", "frozen command"])
 @story
 async def test_a_backup_fails_if_a_reminder_may_have_run(world, tmp_path, change):
@@ -525,6 +528,7 @@ async def assert_kept(ops, text, **options):
     assert {file: file.read_bytes() for file in ops.file.parent.iterdir()} == earlier
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("doubt", ["no initialized cluster", "majority", "has reached none"])
 @pytest.mark.parametrize("is_seed", [True, False], ids=["former members", "contacts"])
 @story

@@ -56,6 +56,7 @@ async def collect(hosts):
     await asyncio.gather(*(host.run(collection.collect, store_of(host).driver) for host in hosts))
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 3, 7])
 @story
@@ -147,6 +148,7 @@ async def test_a_replaced_process_brings_no_state_back(world, is_taken_again):
         assert await second.run(store.holds, new)
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize(("size", "outage_s"), [(2, 20), (3, 20), (3, 330), (7, 30)])
 @story

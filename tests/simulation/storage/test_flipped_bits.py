@@ -74,6 +74,7 @@ def is_whole(hosts) -> bool:
     return False
 
 
+@pytest.mark.costly
 def test_three_hosts_serve_the_state_and_repair_it(monkeypatch):
     monkeypatch.setattr(repair, "INTERVAL_S", INTERVAL_S)
     monkeypatch.setattr(repair, "SCRUB_EVERY", 1)
@@ -95,6 +96,7 @@ def test_three_hosts_serve_the_state_and_repair_it(monkeypatch):
     World().play(story, limit=100_000)
 
 
+@pytest.mark.costly
 def test_one_host_serves_the_state_or_refuses_it():
     async def story(world):
         (host,), key = await saved_on(world, 1)

@@ -33,6 +33,7 @@ async def test_one_zone_of_three_may_fail(world):
     assert await ask(first, None) == BEFORE
 
 
+@pytest.mark.costly
 @story
 async def test_a_partition_without_a_majority_blocks_only_its_own_keys(world):
     keys = [f"customer-{number}" for number in range(40)]

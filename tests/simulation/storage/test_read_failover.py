@@ -92,6 +92,7 @@ def listed(reader, listing, after_each):
     return reader.run(collect)
 
 
+@pytest.mark.costly
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("seed", seeds(2, for_release=30))
 def test_each_read_outlasts_its_host(seed, fault, tmp_path):

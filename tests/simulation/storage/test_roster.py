@@ -312,6 +312,7 @@ def test_serving_in_a_partition_logs_each_history_that_it_discards(idle_timeout)
 # --- how many copies --------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @story
 async def test_of_many_hosts_five_hold_each_state_and_any_two_may_fail(world):
@@ -329,6 +330,7 @@ async def test_of_many_hosts_five_hold_each_state_and_any_two_may_fail(world):
     assert sum([len(await rows_on(host)) for host in living]) == 5 * len(KEYS)
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @story
 async def test_a_comparison_that_outlasts_a_step_brings_no_row_of_a_lost_partition_back(world):

@@ -87,6 +87,7 @@ async def test_a_new_host_that_was_initialized_by_mistake_takes_the_id_of_its_cl
     assert await add(new, "new") == [["old", "new"]] * len(KEYS)
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", seeds(2, for_release=30))
 def test_two_clusters_that_meet_each_serve_their_own_states(seed):

@@ -48,6 +48,7 @@ def test_the_same_seed_has_the_same_run_and_another_seed_another() -> None:
     assert figures(SMALL) != figures(dataclasses.replace(SMALL, seed=2))
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 def test_a_run_does_not_depend_on_the_order_of_sets() -> None:
     code = "from barrel_p2p.testing import run; r = run('chaos', seed=5); print(r.events, r.sent, r.phases)"

@@ -120,6 +120,7 @@ async def busy_life(world):
     return digest.hexdigest()
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 def test_a_seed_gives_the_same_messages_in_any_process():
     here = World(7).play(busy_life)

@@ -399,6 +399,7 @@ def test_wrong_registrations_are_refused() -> None:
 # --- bounds -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.costly
 @pytest.mark.slow
 def test_deep_values_fit_a_small_stack() -> None:
     deepest: dict[str, int] = {}
