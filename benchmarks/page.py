@@ -514,7 +514,8 @@ def idle(document: Document) -> str:
     }
     lines = [[show(row[column]) for column in columns] for row in document["rows"]]
     about = (
-        "Each figure is for one simulated node, shortly after all have joined. "
+        "Each figure is for one simulated node, shortly after all have joined at once. The nodes take free ports, so "
+        "some early dials fail for lack of an address, and the overlay shuffles faster for 30 s. "
         "The figures don't include QUIC, system calls or garbage collection."
     )
     return f"{markdown(list(columns.values()), lines)}\n\n{about}"
