@@ -321,8 +321,8 @@ test-slow-cpu-bound: setup programs
 	$(CARGO_TEST) -- --ignored
 	$(PYTEST) -m "cpu_bound and slow and not large" $(CASES_OPTION) $(call workers,auto)
 
-test-slow-real-time: setup programs
-	$(PYTEST) -m "slow and not cpu_bound" $(CASES_OPTION) $(call workers,$(if $(CASES_OPTION),6,4))  # Without the costly tests, most only wait.
+test-slow-real-time: setup programs  # Without the costly tests, most only wait, so more workers fit.
+	$(PYTEST) -m "slow and not cpu_bound" $(CASES_OPTION) $(call workers,$(if $(CASES_OPTION),6,4))
 
 test-newest-erlang: setup newest
 	$(PYTEST_NEWEST_ERLANG) $(CASES_OPTION) $(call workers,4)
