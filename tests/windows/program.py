@@ -37,8 +37,8 @@ async def main(node: Node) -> None:
     def block(seconds: float) -> None:
         time.sleep(seconds)
 
-    def copy_price(source: str, target: str) -> bool:
-        prices = node.maps.open("prices")
+    async def copy_price(source: str, target: str) -> bool:
+        prices = await node.maps.aopen("prices")
         if source in prices:
             prices[target] = prices[source]
         return target in prices
