@@ -378,6 +378,7 @@ async def test_the_stable_version_stands_in_for_a_frozen_canary(world) -> None:
 
     to_canary = {"stable": 1, "canary": 2, "share": 1}
     assert await front.run(version_for, to_canary | {"share": 0}) == 1
+    assert await front.run(version_for, {"stable": 1, "canary": 2}) == 1
     assert await front.run(version_for, to_canary) == 2
     canary.freeze(60)
     lost = front.run(version_for, to_canary)
