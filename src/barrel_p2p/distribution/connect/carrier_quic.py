@@ -103,7 +103,7 @@ class QuicCarrier(Carrier):
             exact_codec=options.codec(exact_empty_str=True),
             certificate=self._certificate.certificate_der,
             private_key=self._certificate.private_key_der,
-            # Not in ``prepare``: ``list_former_members`` knows an earlier run by this file.
+            # Not in ``prepare``: ``list_former_members`` must see the directory before this file is made.
             reset_key=await in_own_thread(reset_key.load_or_create, self._data_dir.quic, own.seed),
             on_accept=self._accept,
             idle_timeout_ms=options.net_ticktime_ms,
