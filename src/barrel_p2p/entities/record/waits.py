@@ -89,22 +89,20 @@ class StoreWaits:
     def stalled_keys(self) -> Iterator[Key]:
         """Yield the keys that wait for longer than a working store takes."""
         for waits in self._waiting.values():
-            yield from self._stalled_among(waits)
+            yield from (wait.key for wait in self._stalled_among(waits))
 
     def is_stalled(self, key: Key) -> bool:
-        return any(each.id == key.id for each in self._stalled_among(self._waiting.get(key.part, ())))
+        return any(wait.key.id == key.id for wait in self._stalled_among(self._waiting.get(key.part, ())))
 
-    def _stalled_among(self, waits: Iterable[Wait]) -> Iterator[Key]:
+    def _stalled_among(self, waits: Iterable[Wait]) -> Iterator[Wait]:
         late = self._context.now() - REPORT_INTERVAL_S / 2
-        return (wait.key for wait in waits if wait.reason is not None or wait.since <= late)
+        return (wait for wait in waits if wait.reason is not None or wait.since <= late)
 
     def _report(self) -> None:
-        late = self._context.now() - REPORT_INTERVAL_S / 2
         oldest = [next(iter(waits)) for waits in self._waiting.values()]
         reasons = {
             wait.key.part: wait.reason or self.states.unavailable_reason(wait.key.row())
-            for wait in oldest
-            if wait.reason is not None or wait.since <= late
+            for wait in self._stalled_among(oldest)
         }
         if self._waiting:
             self._timers.start("report", REPORT_INTERVAL_S, self._report)
