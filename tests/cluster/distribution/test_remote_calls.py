@@ -10,6 +10,7 @@ import pytest
 from barrel_p2p import (
     NOREPLY,
     Atom,
+    BarrelError,
     CallTimeout,
     GenServer,
     Node,
@@ -164,3 +165,29 @@ async def test_remote_spawn_links_and_monitors_from_the_first_moment(cluster: Cl
     assert message[4] == (Atom("undef"), [("member", "nothing", [1], [])])
     with pytest.raises(NodeDown):
         await spawn("member:loop_worker", 1, node="ghost@127.0.0.1")
+
+
+@pytest.mark.parametrize("stopping", ["alice", "bob"])
+@pytest.mark.parametrize("way", ["rpc", "call"])
+async def test_a_call_that_its_own_node_cuts_off_does_not_blame_the_peer(cluster: Cluster, way: str, stopping: str):
+    alice, bob = await cluster.node("alice"), await cluster.node("bob")
+    has_begun = asyncio.Event()
+
+    async def hang() -> None:
+        has_begun.set()
+        await asyncio.Event().wait()
+
+    async def never_answer() -> None:
+        await receive()
+        await hang()
+
+    bob.export(hang, module="jobs")
+    if way == "rpc":
+        calling = asyncio.ensure_future(alice.rpc(bob.name, "jobs", "hang", [], timeout=None))
+    else:
+        calling = asyncio.ensure_future(call(spawn(never_answer, node=bob), "work", timeout=None, node=alice))
+    await has_begun.wait()
+    await (alice if stopping == "alice" else bob).stop()
+    with pytest.raises(BarrelError) as caught:
+        await calling
+    assert ("this node has stopped" in str(caught.value)) == (stopping == "alice")

@@ -19,3 +19,4 @@ async def test_a_wrong_quorum_is_logged_once_the_cluster_has_started(world, size
     await asyncio.sleep(30)
     warnings = [line.text for line in world.log if "has quorum=3" in line.text]
     assert all(effect in text for effect, text in zip(effects, warnings, strict=True))
+    assert any("Keep 3 of them running" in text for text in warnings) == (size < 3)

@@ -167,8 +167,10 @@ class Connections(Driver):
 
     def away(self, name: Atom) -> str:
         """Say that a node is unreachable, and why."""
-        known = self._away.get(name)
-        return f"{name} is not reachable: {known.why}" if known else f"the connection to {name} was closed"
+        if known := self._away.get(name):
+            return f"{name} is not reachable: {known.why}"
+        cause = ", because this node has stopped" if self._closing else ""
+        return f"the connection to {name} was closed{cause}"
 
     def unreached(self, name: Atom) -> str | None:
         """Say that a dial waits for a node or has failed, and where. None if nothing speaks against a connection."""
