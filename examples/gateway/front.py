@@ -7,11 +7,12 @@ from typing import Annotated, Literal
 
 from fastapi import Depends, FastAPI, HTTPException, Request, WebSocket
 from fastapi.responses import JSONResponse, StreamingResponse
-from worker import BATCHES, generate
+from worker import Batch, UrgentBatch, generate
 
 from barrel_p2p import CallError, Refused, client
 from barrel_p2p.node.config import load
 
+BATCHES = {"low": Batch, "high": UrgentBatch}
 node = client(**load())
 app = FastAPI(lifespan=node.lifespan())
 app.add_exception_handler(Refused, lambda _, error: JSONResponse(error.reason, 429))
@@ -58,7 +59,7 @@ async def who_is_online(user: User):
 
 
 async def admitted(model: str, prompt: str, user: User):
-    async with aclosing(generate(node, user[0], await listed("routes", model), prompt)) as tokens:
+    async with aclosing(await generate(node, user[0], await listed("routes", model), prompt)) as tokens:
         await anext(tokens)  # A refusal must come before the status 200.
         yield tokens
 
@@ -70,6 +71,8 @@ async def stream(tokens: Annotated[object, Depends(admitted)]):
 
 @app.put("/batches/{priority}/{name}", status_code=202)
 async def submit(priority: Literal["low", "high"], name: str, model: str, prompts: list[str], user: User):
+    if len(repr(prompts).encode()) > 400_000:  # A saved state has 1 MiB, and the answers need room too.
+        raise HTTPException(413, "the prompts take over 400 kB: split the batch")
     if not await BATCHES[priority].ref((user[0], name), node=node).submit(await listed("routes", model), prompts):
         raise HTTPException(409, "another batch has this name")
 
@@ -77,4 +80,6 @@ async def submit(priority: Literal["low", "high"], name: str, model: str, prompt
 @app.api_route("/batches/{priority}/{name}", methods=["GET", "DELETE"])
 async def follow(priority: Literal["low", "high"], name: str, user: User, request: Request):
     batch = BATCHES[priority].ref((user[0], name), node=node)
-    return await (batch.progress() if request.method == "GET" else batch.end("cancelled"))
+    if (job := await batch.progress())["status"] == "unknown":
+        raise HTTPException(404, "no batch has this name")
+    return job if request.method == "GET" else await batch.end("cancelled")

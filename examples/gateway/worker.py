@@ -60,9 +60,7 @@ async def generate(node: Node, tenant: str, model: str, prompt: str):
     where, prefer = {"model": model, "version": route["stable"]}, {"zone": node.options.zone}
     if "canary" in route and random.random() < route.get("share", 0):  # Others stand in for a silent or busy canary.
         where, prefer = {"model": model}, {"version": route["canary"]}
-    workers = Model.at(via("pool", "models", where=where, prefer=prefer), node, timeout=30)
-    async for token in workers.generate(tenant, prompt):
-        yield token
+    return Model.at(via("pool", "models", where=where, prefer=prefer), node, timeout=30).generate(tenant, prompt)
 
 
 class Batch(Entity):
@@ -94,7 +92,7 @@ class Batch(Entity):
         if self.job["status"] != "running" or not left or attempt() > 10:
             return await self.end("failed" if left else "done")
         try:
-            tokens = [token async for token in generate(self.node, self.key[0], self.job["model"], left[0])]
+            tokens = [token async for token in await generate(self.node, self.key[0], self.job["model"], left[0])]
         except Refused:  # The tenant is at a limit, which is no failed attempt.
             return await self.remind_after("step", 1)
         self.job["answers"].append("".join(tokens))
@@ -104,9 +102,6 @@ class Batch(Entity):
 
 class UrgentBatch(Batch):
     kind, max_running_reminders = "urgent_batch", 4
-
-
-BATCHES = {"low": Batch, "high": UrgentBatch}
 
 
 async def main(node: Node) -> None:

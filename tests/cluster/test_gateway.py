@@ -21,7 +21,7 @@ import pytest
 from fastapi import HTTPException
 from websockets.asyncio.client import unix_connect
 
-from barrel_p2p import GenServer, Refused, method, self_pid, spawn, via
+from barrel_p2p import CallError, GenServer, Refused, method, self_pid, spawn, via
 from barrel_p2p.testing import LocalCluster
 from harness.cli.shell import BARREL
 from harness.net.switch import Switch
@@ -298,6 +298,11 @@ async def test_no_cap_is_exceeded_under_kills_and_a_rolling_deploy(tmp_path: Pat
         await site.batch("PUT", "high/whole", ann, prompts)
         with pytest.raises(httpx.HTTPStatusError, match="409"):
             await site.batch("PUT", "high/whole", ann, ["another prompt"])
+        with pytest.raises(httpx.HTTPStatusError, match="413"):
+            await site.batch("PUT", "high/large", ann, ["tea " * 300_000])
+        for verb in "GET", "DELETE":
+            with pytest.raises(httpx.HTTPStatusError, match="404"):
+                await site.batch(verb, "high/large", ann)
         await kill_a_front_end(site, ann)
         await site.batch("DELETE", "low/cancelled", ann)
         await kill_a_worker(site, ann, hosts_the_tenant=True)
@@ -355,6 +360,22 @@ async def test_a_session_ends_after_an_hour(monkeypatch: pytest.MonkeyPatch) -> 
             await front["logged_in"](session)
 
 
+@pytest.mark.slow
+async def test_a_misspelled_limit_is_no_refusal_of_the_tenant(monkeypatch: pytest.MonkeyPatch) -> None:
+    worker = runpy.run_path(str(EXAMPLE / "worker.py"))
+    monkeypatch.setenv("MODEL", "echo")
+    monkeypatch.setenv("VERSION", "1")
+    async with LocalCluster(1) as cluster:
+        (node,) = cluster.nodes
+        spawn(worker["main"], node, node=node)
+        await until(lambda: node.registry.lookup("models"), LIMIT)
+        node.maps.open("routes")["echo"] = {"stable": 1}
+        node.maps.open("limits")["acme"] = {"per_minute": 1, "at_onse": 1}
+        with pytest.raises(CallError, match="at_once") as caught:
+            await anext(await worker["generate"](node, "acme", "echo", "tea"))
+        assert not isinstance(caught.value, Refused)
+
+
 class Versioned(GenServer):
     async def init(self, version: int) -> None:
         self.version = version
@@ -374,7 +395,7 @@ async def test_the_stable_version_stands_in_for_a_frozen_canary(world) -> None:
 
     async def version_for(route: dict) -> int:
         (await front.node.maps.aopen("routes"))["echo"] = route
-        return await anext(generate(front.node, "acme", "echo", "tea"))
+        return await anext(await generate(front.node, "acme", "echo", "tea"))
 
     to_canary = {"stable": 1, "canary": 2, "share": 1}
     assert await front.run(version_for, to_canary | {"share": 0}) == 1
