@@ -232,6 +232,39 @@ async def test_after_an_outage_a_daily_job_runs_once_and_the_others_are_logged(w
     assert service_behind(host.node.reminders).runner.schedules()[0].next_run.timestamp() == ticks[0] + 24 * HOUR
 
 
+@pytest.mark.parametrize(("seconds", "outage_s", "warnings"), [(5, 20, 0), (5, 200, 1), (HOUR, HOUR, 0)])
+@story
+async def test_many_runs_in_a_row_are_logged_once_for_each_outage(world, seconds, outage_s, warnings):
+    ticks = Ticks(seconds=seconds)
+    host = await world.start("alone", ticks.app)
+    await asyncio.sleep(10)
+    for outages in 1, 2:
+        before = len(ticks)
+        await host.stop()
+        host.jump_clock(outage_s)
+        await host.start()
+        await asyncio.sleep(30)
+        assert len(ticks) - before >= outage_s // seconds
+        assert len(logged(world, "makes up each run", logging.WARNING)) == outages * warnings
+
+
+@pytest.mark.parametrize("is_alone", [True, False])
+@story
+async def test_a_node_that_restarts_alone_says_for_whom_its_schedule_waits(world, is_alone):
+    ticks = Ticks()
+    first = await world.start("first", ticks.app)
+    second = await world.start("second", ticks.app, contact_nodes=[first.name])
+    await ticks.go_on(world)
+    await second.stop()
+    await first.stop()
+    await first.start()
+    if not is_alone:
+        await second.start()
+    await ticks.go_on(world)
+    assert len(logged(world, f"wait for {second.name}, which may have run them", logging.WARNING)) == is_alone
+    assert not ticks.missed()
+
+
 @story
 async def test_a_failed_run_is_repeated_before_the_later_ones(world):
     tried = []

@@ -106,12 +106,23 @@ class Absence:
             else:
                 for peer in silent:
                     self._kernel.dial(peer, "reminders")
-        if age >= ALONE_S and not self._alive:
+        if not self._alive:
+            self._explain_wait(age, silent)
+
+    def _explain_wait(self, age: float, silent: list[Atom]) -> None:
+        if silent and age >= ALONE_S:
             self._once.warning(
                 "the reminders from before this start wait, because %s may have fired them and can't be reached. "
                 "They fire when this node has joined another one, or %d minutes after its start",
                 ", ".join(silent),
                 SILENT_S // 60,
+            )
+        elif not silent and age >= ASK_S:
+            self._once.warning(
+                "the schedules and reminders from before this start wait for %s, which may have run them. "
+                "They run when this node has joined another one, or %g s after its start",
+                ", ".join(self._former) or "its contacts",
+                ALONE_S,
             )
 
     def _end_wait(self) -> None:

@@ -26,6 +26,7 @@ log = logging.getLogger("barrel_p2p.reminders")
 
 PARK_MS: Final = 2000  # after a write and before its time; parking must not overwrite a ``cancel`` that follows at once
 FIRST_RUNS_MS: Final = 60_000  # a new schedule makes up the runs for which its node was still joining
+OUTAGE_MS: Final = 60_000  # Runs that are later than this get a warning. A failover or a start takes less.
 SLOW_PERIODS: Final = 2  # after which a run gets a warning
 MIN_SLOW_S: Final = 10.0  # shorter delays are soon made up
 
@@ -117,6 +118,7 @@ class Schedule(Work):
         self._function = function
         self._since_ms = self._context.calendar.wall_ms()
         self._owned_ms: int | None = None  # since when this node is the owner
+        self._is_behind = False  # from the warning of an outage until a run is the only one that is due
 
     def record_owner(self, is_ours: bool) -> None:
         if not is_ours:
@@ -165,10 +167,20 @@ class Schedule(Work):
         if run != first:
             text = "the schedule %r skips its runs from %s until before %s, because they are more than an hour late"
             log.warning(text, self._name, self.times.local(first), time)
+        self._warn_of_backlog(run, wall_ms)
         title = f"the run of {time} of the schedule {self._name!r}"
         slow_s = max(SLOW_PERIODS * (self.times.after(run) - run) / 1000, MIN_SLOW_S)
         returned = partial(self._record, since_ms, max(run, done_ms))
         return Call(title, run, partial(self._function, time), returned, slow_s)
+
+    def _warn_of_backlog(self, run: int, wall_ms: int) -> None:
+        """Many runs in a row surprise a user who has only started a program again."""
+        if self.times.after(run) > wall_ms:
+            self._is_behind = False
+        elif wall_ms - run > OUTAGE_MS and not self._is_behind:
+            self._is_behind = True
+            text = "the schedule %r now makes up each run that it has missed since %s, one after another"
+            log.warning(text, self._name, self.times.local(run))
 
     def _changed_at(self, spans: list[Span], wall_ms: int) -> int:
         """The time after which this node's timetable counts, if the first span was written by another timetable.
