@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import re
+import time
 from typing import Any
 
 import pytest
@@ -191,3 +193,20 @@ async def test_a_call_that_its_own_node_cuts_off_does_not_blame_the_peer(cluster
     with pytest.raises(BarrelError) as caught:
         await calling
     assert ("this node has stopped" in str(caught.value)) == (stopping == "alice")
+
+
+@pytest.mark.slow
+async def test_the_log_names_an_exported_function_that_blocks(cluster: Cluster, caplog: pytest.LogCaptureFixture):
+    alice, bob = await cluster.node("alice"), await cluster.node("bob")
+
+    def crunch() -> None:
+        time.sleep(0.3)
+
+    def count_warnings() -> int:
+        return len(re.findall(r"crunch \(\S+test_remote_calls.py:\d+\) of .* has blocked the event loop", caplog.text))
+
+    bob.export(crunch, module="jobs")
+    for caller in alice, alice, bob:  # The first one has no connection yet.
+        await caller.rpc(bob.name, "jobs", "crunch", [])
+    alice.rpc_cast(bob.name, "jobs", "crunch", [])
+    await until(lambda: count_warnings() == 4)

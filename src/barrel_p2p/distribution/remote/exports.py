@@ -102,7 +102,9 @@ class Exports:
             arities = self._arities[module, name] = _arities_of(function)
         if len(args) not in arities:
             raise Undefined(module, name, args)
-        middleware = current_process().runtime.middleware
+        process = current_process()
+        process.handler = function  # the log names it if it blocks the event loop
+        middleware = process.runtime.middleware
         if middleware and not is_of_library(function):
             call = CallInfo("function", str(module), str(name), None if caller is None else str(caller))
             return await run_within(middleware, call, _result_of, function, args)
