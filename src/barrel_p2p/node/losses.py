@@ -51,7 +51,8 @@ class Losses:
         return [loss for loss in losses if self._context.now() - loss.since <= KEEP_S]
 
     def app_failed(self, node: Atom) -> None:
-        log.warning("%s stops, because its app has failed. Its log has the reason", node, extra={"peer": node})
+        text = "%s stops, because its program has failed. The error is in that program's own output"
+        log.warning(text, node, extra={"peer": node})
         self._lose(node, "failed", "its app has failed, so it has stopped. Its log has the reason")
 
     def _member_changed(self, change: PeerChanged) -> None:
