@@ -117,8 +117,9 @@ test-as-user: setup programs  ## The Python tests of `make test-all` for a user 
 test-tools: setup programs  ## The slow tests of the benchmark's programs and of the models. Run them when you change these
 	@$(PYTEST) -m tools $(call workers,3)
 
-collect: setup  ## Load each stage of .ci/run in its own environment, and run nothing (needs micromamba)
+collect: setup $(VENV)/.quick  ## Load each stage of .ci/run in its own environment, and run nothing (needs micromamba)
 	@$(PYTEST) $(COLLECT)
+	@PYTHONPATH=src $(VENV)/quick/bin/python -m pytest -m "not slow" $(COLLECT)
 	@$(PYTEST_SLOW_PATH) $(COLLECT)
 	@$(PYTEST_UPGRADE) $(COLLECT)
 	@$(BIN)/python -c "import runpy; runpy.run_path('examples/demo/demo.py')"
@@ -379,6 +380,12 @@ $(VENV)/.built: $(RUST) THIRD-PARTY-NOTICES | $(VENV)/.core rust/target/.c-libra
 
 $(VENV)/.compiled: | $(VENV)/.test  # else all workers would compile the same tests at the same time
 	@$(PYTEST_QUICK) $(COLLECT)
+	@touch $@
+
+$(VENV)/.quick: $(VENV)/.core  # only the packages of `make test`, because those of development would hide a missing one
+	@$(BIN)/python -m venv --clear --without-pip $(VENV)/quick
+	@$(BIN)/python .ci/requirements.py dependencies test > $(VENV)/quick.txt
+	@PIP_PYTHON=$(VENV)/quick/bin/python $(PIP) -c $(LOCK) -r $(VENV)/quick.txt
 	@touch $@
 
 $(VENV)/.optimized: $(VENV)/.packages $(RUST) .ci/train.py

@@ -19,7 +19,6 @@ from typing import Any
 import httpx
 import pytest
 from fastapi import HTTPException
-from websockets.asyncio.client import unix_connect
 
 from barrel_p2p import CallError, GenServer, Refused, method, self_pid, spawn, via
 from barrel_p2p.testing import LocalCluster
@@ -229,6 +228,8 @@ async def configure(site: Site) -> None:
 
 async def kill_a_front_end(site: Site, ann: str) -> None:
     """It has a user online, and all slots of the tenant."""
+    from websockets.asyncio.client import unix_connect  # `make test` doesn't install it
+
     victim = FRONTS[3]
     bob = await site.log_in("acme", "bob")
     async with AsyncExitStack() as stack:
