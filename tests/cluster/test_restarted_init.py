@@ -131,6 +131,7 @@ REGISTRATIONS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", REGISTRATIONS)
 async def test_a_server_registers_again(cluster, name):
     node = await cluster.node("alice")

@@ -108,6 +108,7 @@ async def test_real_nodes(operation, scenario, caplog):
     await scenario(operation, Bench(None, caplog))
 
 
+@pytest.mark.slow
 @promise("node", "awaits")
 @story
 async def test_operations_that_never_wait_give_way(world, caplog):

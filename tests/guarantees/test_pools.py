@@ -144,6 +144,7 @@ async def test_calls_succeed_within_one_timeout_after_a_rush(world, is_local):
     assert series(workers[0], "service.calls")["work", "dropped"] > 100
 
 
+@pytest.mark.slow
 @promise("pools", "own-call")
 @pytest.mark.parametrize("is_local", [False, True])
 @story
@@ -244,6 +245,7 @@ async def test_the_batch_after_a_timeout_uses_all_instances(world):
     assert list(Counter(answers).values()) == [10, 10]
 
 
+@pytest.mark.slow
 @promise("pools", "without-lease")
 @pytest.mark.parametrize("was_called", [False, True])
 @story
@@ -264,6 +266,7 @@ async def test_an_instance_without_a_lease_is_called_while_its_transport_answers
         await caller.run(call, POOL, 0)
 
 
+@pytest.mark.slow
 @promise("pools", "visible")
 @pytest.mark.parametrize("name", ["alone", "beside"])
 @story

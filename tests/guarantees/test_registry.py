@@ -55,6 +55,7 @@ async def test_a_call_and_a_cast_find_a_name_that_is_still_under_way(world):
     await caller.run(use)
 
 
+@pytest.mark.slow
 @promise("registry", "ends")
 @pytest.mark.parametrize("end", ["exit", "restart"])
 @story

@@ -171,6 +171,7 @@ RULES_OF_ONE_NODE = [
 RULES = [*RULES_OF_ONE_NODE, a_closed_stream_is_freed, a_stop_lets_handlers_and_data_finish, a_lost_upload_raises]
 
 
+@pytest.mark.slow
 @promise("streams", "delivery", "leaving", "cancellation", "freed", "stop")
 @pytest.mark.parametrize("rule", RULES)
 async def test_over_quic(rule):
@@ -183,6 +184,7 @@ async def test_over_quic(rule):
         await checking
 
 
+@pytest.mark.slow
 @promise("streams", "delivery", "leaving", "cancellation")
 @pytest.mark.parametrize("rule", RULES_OF_ONE_NODE)
 async def test_within_one_node(rule):
@@ -213,6 +215,7 @@ async def test_between_distant_nodes(world, monkeypatch):
         await check(rule)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("tag", "seconds"), [("echo", IDLE_S), ("tick", DRAIN_S), ("flood", DRAIN_S)])
 @story
 async def test_an_endless_stream_delays_a_stop_for_a_bounded_time(world, monkeypatch, tag, seconds):

@@ -214,6 +214,7 @@ async def test_loops_end_with_their_map_or_their_node(node):
     assert [await collect(watch) for watch in (*watches, node.watch_members())] == [[]] * 4
 
 
+@pytest.mark.slow
 @story
 async def test_a_member_joins_leaves_fails_and_restarts(world):
     observer, other = await world.cluster(2)
@@ -361,6 +362,7 @@ class Backend:
 NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
 
 
+@pytest.mark.slow
 @promise("registry", "update")
 @pytest.mark.parametrize(
     ("old", "new"),
@@ -443,6 +445,7 @@ class Status(GenServer):
         self.jobs["export"] = "done"
 
 
+@pytest.mark.slow
 @promise("watches", "streamed")
 @pytest.mark.parametrize("name", [None, via("pool", "status")], ids=["pid", "pool"])
 @story
@@ -684,6 +687,7 @@ async def test_a_full_listener_in_a_generator_swallows_no_cancellation(node):
     assert reader.cancelled()
 
 
+@pytest.mark.slow
 @promise("watches", "task-ends")
 @pytest.mark.parametrize("end", ["cancelled", "fails", "returns"])
 @each_source

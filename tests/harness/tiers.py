@@ -16,7 +16,8 @@ import pytest
 
 from harness import needs
 
-MAX_CPU_S = 0.25
+MAX_CPU_S = 0.2
+SMALL_CASE_S = 0.025  # Such cases stay quick in any number, as those of a table of vectors do.
 MAX_WAIT_S = 1.0
 MARGIN = 3  # Machines differ in speed, so the list has only tests that miss a limit by this factor.
 
@@ -79,5 +80,7 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
             runs[report.nodeid.partition("[")[0]].append((measured["cpu_s"], report.duration))
     for function, costs in sorted(runs.items()):
         cpu_s, clock_s = map(mean, zip(*costs, strict=True))
-        if cpu_s > MARGIN * MAX_CPU_S or clock_s - cpu_s > MARGIN * MAX_WAIT_S:
-            terminalreporter.write_line(f"mark it slow: {function} took {clock_s:.1f} s, and {cpu_s:.1f} s of CPU time")
+        is_heavy = cpu_s * len(costs) > MARGIN * MAX_CPU_S and cpu_s > MARGIN * SMALL_CASE_S
+        if is_heavy or clock_s - cpu_s > MARGIN * MAX_WAIT_S:
+            each = f"{clock_s:.2f} s, and {cpu_s:.2f} s of CPU time"
+            terminalreporter.write_line(f"mark it slow: {function} took {len(costs)} times {each}")

@@ -180,6 +180,7 @@ async def test_a_dialer_that_stalls_is_let_go_of(
         assert alice.nodes() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("message", ["hello", "challenge", "response", "ok", "status", "dist_challenge", "ack"])
 async def test_an_acceptor_that_stalls_is_given_up(tmp_path: Path, message: str) -> None:
     async with as_alice(tmp_path) as alice, ForeignNode(GREATER, cookie=COOKIE, instead={message: b""}) as erl:
@@ -245,6 +246,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reason", FAULTS)
 async def test_what_is_wrong_with_a_dialer_is_logged_in_one_line(
     alice: Node, reason: str, caplog: pytest.LogCaptureFixture

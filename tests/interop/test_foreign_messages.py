@@ -231,6 +231,7 @@ HOSTILE = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", HOSTILE)
 async def test_a_hostile_message_costs_one_connection_and_one_line(
     tmp_path: Path, what: str, caplog: pytest.LogCaptureFixture

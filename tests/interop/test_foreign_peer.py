@@ -110,6 +110,7 @@ async def test_it_monitors_links_and_calls_by_name(tmp_path: Path, dialer: str) 
         assert await caller == "answer"
 
 
+@pytest.mark.slow
 @DIRECTIONS
 async def test_a_new_connection_replaces_one_that_it_left_in_silence(tmp_path: Path, dialer: str) -> None:
     async with beside_foreign(tmp_path, dialer) as (alice, erl, channel):

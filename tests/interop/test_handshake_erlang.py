@@ -126,6 +126,7 @@ def test_erlang_refuses_a_missing_flag_and_names_the_one_we_name(erlang: Erlang)
     assert "old@127.0.0.1" in log_until(node, "BIG_CREATION")
 
 
+@pytest.mark.slow
 def test_we_notice_that_another_node_answers(erlang: Erlang) -> None:
     _, port, _ = erlang
     event = dial(port, Atom("somebody@127.0.0.1"), config(name=Atom("lost@127.0.0.1")))

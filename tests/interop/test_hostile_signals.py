@@ -447,6 +447,7 @@ async def test_a_control_message_of_a_wrong_shape_is_the_peers_fault(
     assert "broke the distribution protocol" in caplog.text and "internal error" not in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [pytest.param(HUGE, id="huge"), "text", b"\xff", 1.5, [1, 2], (Atom("a"), Atom("b"))])
 async def test_a_spawn_with_an_impossible_name_is_refused(
     epmd: Epmd, tmp_path: Path, caplog: pytest.LogCaptureFixture, name: Any

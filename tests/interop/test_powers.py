@@ -64,6 +64,7 @@ async def heard(eve: Peer, *terms: Any) -> Any:
     raise ConnectionError(f"alice closed the connection after {data!r}")
 
 
+@pytest.mark.slow
 @ADMIN
 @pytest.mark.parametrize("way", ["pid", "name", "alias", "trace", "rex"])
 async def test_the_state_of_a_server_and_its_work(

@@ -80,6 +80,7 @@ async def test_flags_that_are_missing_are_named(py: Node) -> None:
     assert error.details["missing_flags"] == ["MAP_TAG"] and "MAP_TAG" in str(error)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("answer", "reason"),
     [
@@ -125,6 +126,7 @@ STEPS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("said", "waiting_for"), STEPS)
 @pytest.mark.parametrize("closes", [False, True])
 async def test_a_listener_that_stalls_or_closes_at_any_step_is_given_up(

@@ -96,6 +96,7 @@ async def test_an_attacker_on_the_path_with_a_copy_of_the_certificate_is_refused
     assert not alice.keys.pins and not bob.keys.pins
 
 
+@pytest.mark.slow
 async def test_who_stole_the_key_of_the_certificate_sits_in_between_until_it_is_changed(
     stack: AsyncExitStack, tmp_path: Path
 ) -> None:

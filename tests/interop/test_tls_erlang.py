@@ -79,6 +79,7 @@ async def test_messages_of_all_sizes_pass(
             assert await node.rpc(secure.name, "erlang", "hd", [[data]], timeout=60) == data
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", ["1.2", "1.3"])
 @pytest.mark.parametrize(
     ("fault", "said"),

@@ -69,6 +69,7 @@ async def test_each_faulty_file_is_named(epmd: Epmd, tmp_path: Path, ca: Authori
         assert key_text.splitlines()[1][:20] not in str(raised.value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("names", "common_name", "wanted", "accepted"),
     [

@@ -127,6 +127,7 @@ def test_no_bytes_raise_or_get_in(pieces: list[bytes]) -> None:
         assert len(events) <= 1 and all(isinstance(event, Failed) for event in events)
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=400))
 def test_decoding_never_raises_and_encoding_gives_the_bytes_back(body: bytes) -> None:
     frame = decode(body)

@@ -105,6 +105,7 @@ def test_any_cut_gives_the_same_messages(
     assert fed([bytes([byte]) for byte in data[:2000]] + [data[2000:]], fragments, atom_cache) == (sent, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("fragments", "atom_cache"), FORMS)
 def test_large_messages_with_many_atoms_between_small_ones(fragments: bool, atom_cache: bool) -> None:
     large = [[Atom(f"atom{i * 7 % 3000}") for i in range(40_000)], b"x" * 300_000]

@@ -83,6 +83,7 @@ def test_all_nodes_agree_on_the_members_and_every_monitor_has_heard_how_it_came(
     assert {program.fewest for program in all_programs} == {0}, "nobody leaves who has not joined"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))  # the join is first in most of them
 def test_a_restarted_node_is_in_its_group_although_the_join_overtakes_its_heartbeat(seed: int) -> None:
     async def story(world):

@@ -105,6 +105,7 @@ async def watch(pids: list[Any], downs: list[Any]) -> None:
             downs.append(message)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("trust_mode", ["tofu", "strict"])
 @pytest.mark.parametrize("who_dials", ["the one that was away", "the one with the new key"])
 async def test_a_node_that_missed_two_changes_comes_back(cluster: Cluster, trust_mode: str, who_dials: str) -> None:
@@ -231,6 +232,7 @@ def tell_changes(node: Node, peer: Node, key: Identity, count: int) -> Identity:
     return key
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("catches_up", ["in its turn", "when the channel closes"])
 async def test_a_peer_follows_any_number_of_changes_at_a_limited_rate(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, catches_up: str

@@ -46,6 +46,7 @@ async def test_the_programs_of_a_user_find_each_other(secret_file, caplog):
     assert not warnings_in(caplog)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"cookie": "barrel_p2p"}, {"cluster_secret": SECRET}])
 async def test_nobody_else_gets_in(options, tmp_path, monkeypatch):
     async with Node(SHOP) as shop:
@@ -89,6 +90,7 @@ async def test_localhost_is_loopback_with_a_secret_too():
         assert shop.listen_address[0] == "0.0.0.0"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("option", ["cookie", "cluster_secret"])
 async def test_a_program_without_a_secret_takes_that_of_the_variables(option, monkeypatch, secret_file):
     async with Node(WEB, **{option: SECRET}) as web:

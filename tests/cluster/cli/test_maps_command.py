@@ -64,6 +64,7 @@ async def test_put_replaces_an_object_only_by_one_of_its_class(fleet):
     assert fleet.flags == {"top": Route(0.5), "inner": {"routes": [Route(0.5)]}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", ["1", json.dumps("long" * 100)], ids=["validator", "size"])
 async def test_a_refused_value_fails_the_command(fleet, value):
     fleet.flags["dark"] = True

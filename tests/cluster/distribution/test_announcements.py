@@ -35,6 +35,7 @@ async def announcing(cluster: Cluster, name: str, announcement: Announcement) ->
         return await cluster.node(name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("we_dial", [True, False])
 @pytest.mark.parametrize("theirs", [OURS, NEXT, LAST], ids=["same", "next", "last"])
 async def test_nodes_with_a_common_version_work_together(cluster: Cluster, theirs: Announcement, we_dial: bool) -> None:
@@ -58,6 +59,7 @@ async def test_the_largest_announcement_passes_in_both_directions(cluster: Clust
         assert announced == replace(largest, uptime_ms=announced.uptime_ms)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("connected", [True, False], ids=["channel", "queue"])
 async def test_a_peer_gets_only_what_it_understands(cluster: Cluster, connected: bool) -> None:
     billing = await announcing(cluster, "billing", replace(OURS, features=OURS.features - {Feature.VOTES}))
@@ -85,6 +87,7 @@ async def test_each_name_that_a_node_serves_is_a_feature_or_is_shared_with_erlan
     assert set(kernel_of(orders).signals_in._receivers) - shared - OURS.features == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("theirs", "verdict"), [(TOO_NEW, "new"), (TOO_OLD, "old")], ids=["new", "old"])
 async def test_a_peer_without_a_common_version_is_refused_and_named_once(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, theirs: Announcement, verdict: str
@@ -105,6 +108,7 @@ async def test_a_peer_without_a_common_version_is_refused_and_named_once(
             assert len(warnings_in(caplog, orders.name)) == 1
 
 
+@pytest.mark.slow
 async def test_a_refused_peer_is_let_in_after_its_upgrade_and_named_again_after_a_rollback(
     cluster: Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:

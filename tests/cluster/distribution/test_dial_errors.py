@@ -1,7 +1,5 @@
 """The error of a connection says which node it was for, and whose fault it is."""
 
-import asyncio
-
 import pytest
 
 from barrel_p2p import NotConnected
@@ -21,7 +19,7 @@ async def test_the_error_of_a_lost_stream_names_the_node(cluster):
     web, worker = await cluster.neighbours("web", "worker")
 
     async def store(stream):
-        await asyncio.Event().wait()
+        await stream.read()
 
     worker.streams.register_acceptor("upload", store)
     stream = await web.streams.open("upload", worker.name)

@@ -35,6 +35,7 @@ def tell(sender, receiver, message, urgency=Urgency.NONE):
     kernel_of(sender).send(receiver.name, SERVICE, message, urgency=urgency)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [DEFAULT, DEFAULT & ~Flags.PYTHON], ids=["Python", "as Erlang"])
 async def test_an_urgent_message_passes_a_large_one(cluster, flags):
     with patch.object(carriers, "DEFAULT", flags):

@@ -293,6 +293,7 @@ async def test_an_entry_that_a_new_node_cannot_take_holds_back_no_other(cluster,
     assert kernel_of(large).connections.open[small.name] is channel
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["send", "call", "rpc", "exit"])
 async def test_a_message_that_waits_for_the_connection(cluster, caplog, way):
     small = await cluster.node("small", max_message=LOW)

@@ -116,6 +116,7 @@ async def test_large_messages_cross_both_ways(alice: Node, bob: Member) -> None:
     assert await alice.rpc(bob.name, "member", "echo_back", [large], timeout=30) == large
 
 
+@pytest.mark.slow
 async def test_calls_from_a_thousand_coroutines_a_tenth_cancelled(alice: Node, bob: Member) -> None:
     adder = await alice.rpc(bob.name, "member", "start_adder", ["adder"])
     calls = [asyncio.create_task(call(adder, ("id", i), timeout=30)) for i in range(1000)]

@@ -17,6 +17,7 @@ async def echo(value):
     return value
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("carrier")
 async def test_records_travel_compact_and_count_with_their_ordinary_size(cluster):
     shop, web = await cluster.neighbours("shop", "web", max_message=1 << 20)

@@ -135,6 +135,7 @@ async def test_cookie_only_nodes_need_no_key(cluster: Cluster) -> None:
     assert isinstance(error, AuthError)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("same_creation", [True, False])
 async def test_who_claims_a_name_that_needs_no_key_does_not_cut_its_channel(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, same_creation: bool

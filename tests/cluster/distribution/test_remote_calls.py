@@ -48,6 +48,7 @@ class Forwarder(GenServer):
         return NOREPLY
 
 
+@pytest.mark.slow
 async def test_the_monitor_of_a_call_ends_whoever_answers(cluster: Cluster) -> None:
     alice, bob, carol = [await cluster.node(name) for name in ("alice", "bob", "carol")]
 
@@ -169,6 +170,7 @@ async def test_remote_spawn_links_and_monitors_from_the_first_moment(cluster: Cl
         await spawn("member:loop_worker", 1, node="ghost@127.0.0.1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stopping", ["alice", "bob"])
 @pytest.mark.parametrize("way", ["rpc", "call"])
 async def test_a_call_that_its_own_node_cuts_off_does_not_blame_the_peer(cluster: Cluster, way: str, stopping: str):

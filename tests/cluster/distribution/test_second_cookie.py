@@ -24,6 +24,7 @@ STEPS: list[dict[str, Any]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("carrier")
 async def test_nodes_of_successive_steps_connect_both_ways(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "barrel_p2p")

@@ -40,6 +40,7 @@ def node(cluster, name, host, port, **options):
     return Node(name, **options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("at_first", ["the dialer", "another node"])
 async def test_the_second_address_is_tried_if_the_first_leads_to(cluster, any_carrier, at_first):
     port = reserve_port()
@@ -78,6 +79,7 @@ async def test_a_wrong_key_under_the_right_name_ends_the_dial(cluster):
         assert dict(web.keys.pins) == pins
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed_host", [FIRST, SECOND])
 @pytest.mark.parametrize(
     ("fault", "reason"), [({"trust_mode": "strict"}, "rejected:untrusted_key"), ({"cookie": "other"}, "closed")]

@@ -45,6 +45,7 @@ def silent_socket(host, port):
     return silent
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("old_address", ["is silent", "is closed", "has another node", "is gone from DNS"])
 async def test_a_pod_is_reached_although_its_old_address(cluster, monkeypatch, old_address):
     resolving(monkeypatch, {} if old_address == "is gone from DNS" else {"pod.test": [OLD]})
@@ -148,6 +149,7 @@ async def publish(stack, inside, outside):
     stack.callback(transport.close)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_advertised", [True, False])
 async def test_a_port_that_is_published_under_another_number(cluster, is_advertised):
     """Without ``advertise_port``, it is found at the dialer's own port."""
@@ -191,6 +193,7 @@ async def test_the_address_of_connect_is_tried_beside_the_stated_one_after_a_res
         await web.connect(gpu.name)
 
 
+@pytest.mark.slow
 async def test_a_contact_at_the_usual_port_is_found_past_another_member_and_nobody_logs(cluster, monkeypatch, caplog):
     usual, ours = reserve_port(), reserve_port()
     monkeypatch.setattr("barrel_p2p.net.discovery.lookup.DEFAULT_PORT", usual)

@@ -67,6 +67,7 @@ class Turns:
         return max(self.counts.values())
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("fixed_slices")
 async def test_the_event_loop_turns_between_costly_messages_of_one_peer(cluster: Cluster, alice: Node) -> None:
     bob = await cluster.node("bob")
@@ -110,6 +111,7 @@ async def test_the_event_loop_turns_while_a_large_delta_is_merged(cluster: Clust
     assert await bob.ping(alice.name)
 
 
+@pytest.mark.slow
 async def test_a_closed_connection_keeps_no_delta_that_is_not_merged_yet(cluster: Cluster, alice: Node) -> None:
     """A member could fill the memory by connecting again and again."""
 

@@ -47,6 +47,7 @@ async def pair(cluster: Cluster) -> tuple[Node, Node]:
     return alice, bob
 
 
+@pytest.mark.slow
 async def test_a_name_registered_on_one_node_is_known_on_the_other(cluster: Cluster) -> None:
     alice, bob = await pair(cluster)
     assert await bob.global_.register_name("me", self_pid())
@@ -231,6 +232,7 @@ async def test_without_a_mesh_a_name_is_known_to_the_neighbours(cluster: Cluster
     assert right.global_.whereis_name(NAMES["pair"]) == pid
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("names", [("a", "b", "c"), ("a", "c", "b"), ("b", "c", "a")])
 async def test_the_loser_of_a_clash_is_told_though_the_winner_cannot_reach_it(
     cluster: Cluster, names: list[str]

@@ -82,6 +82,7 @@ async def test_a_map_is_a_dict_with_erlangs_keys(cluster: Cluster) -> None:
     await until(lambda: len(other) == 0)
 
 
+@pytest.mark.slow
 async def test_thousands_of_keys_are_written_in_steps(cluster: Cluster) -> None:
     (alice,) = await cluster.neighbours("alice")
     m = alice.maps.open(NAME, persist=True)
@@ -100,6 +101,7 @@ async def test_thousands_of_keys_are_written_in_steps(cluster: Cluster) -> None:
     assert m == {}
 
 
+@pytest.mark.slow
 async def test_a_value_is_nobodys_but_the_maps(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     m, other = alice.maps.open(NAME), bob.maps.open(NAME)
@@ -116,6 +118,7 @@ async def test_a_value_is_nobodys_but_the_maps(cluster: Cluster) -> None:
     assert other[["key"]] == [1, {"deep": [2]}]
 
 
+@pytest.mark.slow
 async def test_subscribers_are_told_of_every_change(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     m, other = alice.maps.open(NAME), bob.maps.open(NAME)

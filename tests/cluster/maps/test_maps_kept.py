@@ -148,6 +148,7 @@ async def test_a_map_that_is_closed_and_opened_again_is_the_same(alice: Node) ->
     assert alice.maps.open("not kept") == {} and not alice.maps.delete("not kept")
 
 
+@pytest.mark.slow
 async def test_maps_of_any_name_have_any_key_and_value_again_after_a_restart(cluster: Cluster) -> None:
     names = [name[:232] for name in TEXTS.values()] + [(TEXTS["japanese"] * 232)[:232]]
     content = {key: nth(number, STATES) for number, key in enumerate(NAMES.values())}
@@ -278,6 +279,7 @@ async def test_many_keys_are_written_at_once_and_tried_again_if_the_disk_refuses
     assert dict(alice.maps.open("prices", persist=True)) == {}
 
 
+@pytest.mark.slow
 @pytest.mark.unix("it fills the disk with RLIMIT_FSIZE")
 async def test_merges_that_the_disk_refuses_are_written_later(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture

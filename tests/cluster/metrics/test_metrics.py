@@ -76,6 +76,7 @@ async def test_the_last_bytes_of_a_lost_connection_are_counted(cluster: Cluster)
     assert series(bob, "channel.bytes")[alice.name, "sent"] > 100_000
 
 
+@pytest.mark.slow
 async def test_a_refusal_is_counted_with_its_reason(cluster: Cluster) -> None:
     bob = await cluster.node("bob")
     alice = await cluster.node("alice", cookie="another")
@@ -354,6 +355,7 @@ async def test_opentelemetry_reports_a_new_node_with_the_name_of_an_old_one(clus
             instrumentation.stop()
 
 
+@pytest.mark.slow
 async def test_nodes_may_be_instrumented_before_the_provider_is_set(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

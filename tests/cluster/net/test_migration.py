@@ -146,6 +146,7 @@ async def test_a_hook_that_leads_nowhere_or_waits_too_long_leaves_the_connection
         assert await alice.ping(BOB) and alice.path_stats(BOB).migrations == 0
 
 
+@pytest.mark.slow
 async def test_a_peer_can_keep_us_busy_with_moves_of_its_own_connection_only(cluster: Cluster) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as hole:
         hole.bind(("127.0.0.1", 0))

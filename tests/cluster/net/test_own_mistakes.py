@@ -55,6 +55,7 @@ class Meddler:
         self.action = action
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("inner", [b"short", bytes(200_000), "x" * 40_000], ids=["short", "apart", "copied"])
 async def test_frames_stay_whole_if_a_message_is_sent_while_another_is_encoded(cluster, carrier, inner):
     alice, _ = await connected(cluster, carrier)
@@ -81,6 +82,7 @@ class Interrupter:
             raise KeyboardInterrupt
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["decoding", "delivery"])
 @pytest.mark.parametrize("ballast", [b"", bytes(30_000), [0.5] * 40_000], ids=["at once", "in slices", "in a thread"])
 def test_a_caught_interrupt_closes_the_connection_whose_messages_it_has_cost(tmp_path, carrier, place, ballast):

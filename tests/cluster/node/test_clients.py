@@ -156,6 +156,7 @@ def test_the_next_client_removes_what_a_killed_one_has_left(tmp_path: Path, temp
     assert not list(temporary.iterdir())
 
 
+@pytest.mark.slow
 @pytest.mark.unix("open files can't be deleted")
 @pytest.mark.parametrize("cleaned", ["its files", "its directory"])
 async def test_a_client_outlives_the_cleaning_of_temporary_files(

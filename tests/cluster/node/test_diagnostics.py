@@ -91,6 +91,7 @@ def quotes_name(*parts):
     return SHOWN in " ".join(map(str, parts)).replace("\\\\", "\\")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", FAULTS)
 async def test_an_error_that_quotes_an_undecodable_name_reaches_its_caller(cluster, fault):
     far, near = await cluster.neighbours("far", "near")

@@ -80,6 +80,7 @@ def version_in_the_log_only(path: Path):
     assert path.read_bytes()[60:64] == present
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("make_later", [other_tables, unreadable_pages, version_in_the_log_only])
 @pytest.mark.parametrize(
     ("name", "reads"),
@@ -100,6 +101,7 @@ def test_a_database_of_a_later_version_is_refused(tmp_path, name, reads, make_la
     assert files_like(path) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [77, 2 * LINK_SIZE])
 @pytest.mark.parametrize(
     "name", ["keys/node.key", "keys/node.pub", "keys/endorsements", "quic/node.crt", "quic/node.key", "quic/reset.key"]
@@ -129,6 +131,7 @@ def test_no_rotation_replaces_a_certificate_of_an_unknown_layout(tmp_path, name)
     assert (tmp_path / name).read_bytes() == b"a later layout"
 
 
+@pytest.mark.slow
 def test_a_pin_of_an_unknown_layout_keeps_its_node_out(tmp_path, caplog):
     async def meet(cluster: Cluster):
         await cluster.neighbours("alice", "bob")

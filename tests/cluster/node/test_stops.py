@@ -77,6 +77,7 @@ async def test_a_start_that_fails_half_way_leaves_nothing_behind(
         assert await again.ping(bob.name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [(Runtime, "stop"), (QuicTransport, "close")])
 async def test_a_stop_that_fails_in_one_step_takes_the_others(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, step: tuple[type, str]
@@ -186,6 +187,7 @@ async def test_a_dialer_that_reads_nok_waits_and_dials_again(cluster: Cluster, m
         assert ends == {("outgoing", "yielded"): 1, ("outgoing", "ok"): 1}
 
 
+@pytest.mark.slow
 async def test_stopped_nodes_leave_no_socket_open(cluster: Cluster) -> None:
     def sockets() -> set[str]:
         gc.collect()  # the sockets that wake the watcher thread live as long as the objects of their node

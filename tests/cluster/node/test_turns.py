@@ -50,6 +50,7 @@ async def test_a_second_start_changes_nothing(cluster, kind):
     assert directory.exists() == (kind == "member")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["member", "client"])
 @pytest.mark.parametrize("delay", [1, 2, 5, 15])
 async def test_a_stop_during_the_start_ends_the_node(cluster, kind, delay):

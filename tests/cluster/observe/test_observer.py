@@ -79,6 +79,7 @@ async def test_questions_go_on_along_channels_that_are_there_and_no_others(clust
     assert "NotConnected" in refused(caught.value) and carol.name not in bob.nodes(), "nobody is dialled for it"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "path", [[Atom(BOB)] * 17, ["a text"], [Atom(BOB), 7], {"a": 1}, 5, b"path"], ids=lambda path: str(path)[:20]
 )

@@ -234,6 +234,7 @@ def _record(name: str) -> tuple[object, ...]:
     )  # fmt: skip
 
 
+@pytest.mark.slow
 async def test_contacts_are_tried_until_one_is_there(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level("INFO", "barrel_p2p"):
         async with new_cluster(tmp_path) as cluster:

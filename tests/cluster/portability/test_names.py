@@ -102,6 +102,7 @@ async def test_the_nodes_of_a_local_cluster(tmp_path: Path, second_name: SecondN
             await cluster.add("bob")
 
 
+@pytest.mark.slow
 async def test_endpoint_files(cluster: Cluster, second_name: SecondName) -> None:
     first = await cluster.node("Bob")
     with second_name():

@@ -9,6 +9,7 @@ from barrel_p2p import GenServer, NoProc, call, cast, exit, monitor
 pytestmark = pytest.mark.slow_path
 
 
+@pytest.mark.slow
 async def test_a_remote_call_by_name_does_not_wait_for_the_cleanup(cluster):
     is_working, may_end = asyncio.Event(), asyncio.Event()
 

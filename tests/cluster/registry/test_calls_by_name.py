@@ -43,6 +43,7 @@ async def started(node: Node) -> bool:
     return True
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("carrier")
 async def test_a_request_that_reached_nobody_goes_to_another_process(cluster: Cluster) -> None:
     alice, bob = await cluster.node("alice"), await cluster.node("bob")

@@ -143,6 +143,7 @@ async def test_what_cannot_be_registered_says_why(cluster: Cluster) -> None:
     assert alice.registry.lookup([1]) == [] and alice.registry.lookup_local({}) is None
 
 
+@pytest.mark.slow
 async def test_any_term_names_a_service(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     room = (Atom("chat_room"), "lobby")
@@ -351,6 +352,7 @@ async def test_a_node_that_is_nobodys_neighbour_for_a_moment_keeps_its_services(
         await receive(lambda m: m[1][0] == DOWN and m[1][3] == "nodedown", timeout=0)
 
 
+@pytest.mark.slow
 async def test_a_node_that_stops_is_dead_at_once(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob", lease_ms=30_000)
     guest = await cluster.member("guest", lease_ms=30_000, contact_nodes=[alice.name])
@@ -432,6 +434,7 @@ async def test_a_proxy_follows_its_service_and_ends_with_the_last_one(cluster: C
         await bob.registry.proxy(LABELS["japanese"], retries=0)
 
 
+@pytest.mark.slow
 async def test_a_proxy_does_not_lend_the_powers_of_its_node(cluster: Cluster) -> None:
     alice, bob, eve = await cluster.neighbours("alice", "bob", "eve", admin_nodes=("bob@*",))
     alice.registry.register(LABELS["japanese"], await Adder.start(0, node=alice))
@@ -444,6 +447,7 @@ async def test_a_proxy_does_not_lend_the_powers_of_its_node(cluster: Cluster) ->
     await system.resume(proxy, node=bob)
 
 
+@pytest.mark.slow
 async def test_a_service_gets_a_global_name_by_way_of_a_proxy(cluster: Cluster) -> None:
     alice, bob = await cluster.neighbours("alice", "bob")
     pid = await Adder.start(0, node=alice)
@@ -531,6 +535,7 @@ async def test_the_overlay_finds_what_gossip_has_not_brought(cluster: Cluster, m
     assert all(service is not None and service.pid == pid for service in both)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("gossip", ["under way", "lost"])
 @pytest.mark.parametrize("name", ["изображения/resize", b"session:4f2a", Atom("billing_worker"), (Atom("room"), [7])])
 async def test_whereis_returns_the_metadata_of_a_service_that_gossip_has_not_brought(
@@ -548,6 +553,7 @@ async def test_whereis_returns_the_metadata_of_a_service_that_gossip_has_not_bro
         assert await bob.rpc(alice.name, "barrel_p2p", "lookup", [unknown]) == (Atom("error"), Atom("not_found"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("answer", [None, (Atom("ok"), [7, (1, 2, 3, 4, 5)]), RuntimeError("undef")])
 async def test_whereis_finds_a_service_whose_node_tells_no_metadata(cluster: Cluster, answer: Any) -> None:
     def lookup(name: Any) -> Any:
@@ -581,6 +587,7 @@ def dot(node: Any, at: int | None = None) -> dict[Any, bool]:
     return {(node, to_term(pack(at or wall_ms()))): True}
 
 
+@pytest.mark.slow
 async def test_bad_entries_are_refused_one_by_one_and_the_rest_is_applied(cluster: Cluster) -> None:
     alice, mallory = await cluster.neighbours("alice", "bob")  # the story is a process of mallory
     alice.registry.register("alices", spawn(idle))

@@ -100,6 +100,7 @@ async def test_tasks_write_and_close_in_the_order_in_which_they_run(cluster):
     assert await stream.read() == b"a" * 3 * ROUNDS + b"b" + b"c" * ROUNDS
 
 
+@pytest.mark.slow
 async def test_a_cancelled_write_has_sent_nothing_and_holds_up_nobody(cluster):
     stream = await stream_to(cluster, echo)
     written = bytearray()

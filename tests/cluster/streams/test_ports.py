@@ -152,6 +152,7 @@ async def all_streams_have_ended(*nodes):
 # --- bytes and their ends ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["client", "server"])
 async def test_the_end_of_one_direction_leaves_the_other_open(nodes, sockets, port, caplog, first):
     ends = await sockets.pair(port)
@@ -163,6 +164,7 @@ async def test_the_end_of_one_direction_leaves_the_other_open(nodes, sockets, po
     assert warnings_in(caplog) == []
 
 
+@pytest.mark.slow
 @keeps_bytes_before_a_reset
 @pytest.mark.parametrize("who", ["client", "server"])
 @pytest.mark.parametrize("is_local", [False, True], ids=["two nodes", "one node"])
@@ -198,6 +200,7 @@ def upload_until_it_fails(sock):
             sock.sendall(DATA)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not LINUX, reason="only Linux tells the test what a socket has sent")
 @pytest.mark.parametrize(
     ("size", "upload"),
@@ -441,6 +444,7 @@ async def test_a_block_ends_beside_a_hung_node_and_few_connections_wait_for_it(c
             assert await rest_of(visitor) == (b"late", "end")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("who", ["near", "far"])
 @pytest.mark.usefixtures("tcp_resets")
 async def test_a_stop_cuts_no_download_in_silence(cluster, sockets, who):
@@ -632,6 +636,7 @@ async def test_a_socket_outlives_its_handler_and_its_block(nodes, sockets):
     await all_streams_have_ended(*nodes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["the peer resets", "this side resets", "the connection ends", "a refusal"])
 @pytest.mark.usefixtures("tcp_resets")
 async def test_a_stream_that_breaks_resets_its_socket(nodes, sockets, caplog, cause):

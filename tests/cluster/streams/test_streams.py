@@ -253,6 +253,7 @@ async def test_a_tag_of_255_bytes_is_the_longest(cluster: Cluster) -> None:
         assert await stream.readexactly(4) == b"here"
 
 
+@pytest.mark.slow
 async def test_a_process_takes_streams_until_it_dies(cluster: Cluster) -> None:
     alice, bob = await two(cluster)
     ready: asyncio.Queue[Any] = asyncio.Queue()

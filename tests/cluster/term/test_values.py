@@ -70,6 +70,7 @@ def refuse(reason: Any) -> None:
     raise Refused(reason)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("carrier")
 async def test_values_refusals_and_errors_between_two_nodes(cluster: Cluster) -> None:
     alice, bob = await cluster.node("alice"), await cluster.node("bob")

@@ -139,6 +139,7 @@ async def test_a_restarted_node_stays_on_its_side() -> None:
         await until(lambda: bob.ping(alice.name))
 
 
+@pytest.mark.slow
 async def test_the_same_faults_over_tcp(epmd: Epmd) -> None:
     async with LocalCluster(2, proto_dist="inet_tcp", epmd_port=epmd.port) as cluster:
         alice, bob = cluster.nodes

@@ -233,6 +233,7 @@ async def test_a_rush_waits_for_room(world, monkeypatch):
     assert sorted(receipt.balance for receipt in await host.run(rush)) == list(range(1, 51))
 
 
+@pytest.mark.slow
 @story
 async def test_a_record_that_has_only_replies_is_forgotten_without_waking_its_entity(world, events):
     (host,) = await bank(world, size=1)

@@ -306,6 +306,7 @@ async def test_returning_stop_without_a_reply_commits(world, reason):
     assert runs == [1] and await host.run(host.node.entities.state, Job, 1) == "closed"
 
 
+@pytest.mark.slow
 @story
 async def test_an_attribute_that_makes_refusals_slow_is_named_once(world, monkeypatch):
     async def init(self, key, state=None):

@@ -357,6 +357,7 @@ async def test_a_release_survives_its_host_and_starts_no_entity(world, events, e
     assert events == ["init"] and not await jobs.run(jobs.node.entities.running, "job")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["cancel", "delete", "replace", "another branch"])
 @story
 async def test_a_run_that_ends_without_repeating_its_call_releases_the_reply(world, end):

@@ -46,6 +46,7 @@ def test_a_lone_node_runs_a_new_reminder_at_once_after_each_start():
     World().play(play)
 
 
+@pytest.mark.slow
 def test_a_lone_node_begins_a_schedule_after_a_second():
     async def play(world):
         runs = []

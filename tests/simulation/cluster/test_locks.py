@@ -181,6 +181,7 @@ async def test_a_stop_lets_the_block_of_a_task_unwind_and_then_the_next_holder_f
     await stop
 
 
+@pytest.mark.slow
 @story
 async def test_a_stop_returns_its_votes_over_a_slow_link(world):
     holder, successor, voter = await voters(world)

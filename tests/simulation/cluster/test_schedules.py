@@ -248,6 +248,7 @@ async def test_many_runs_in_a_row_are_logged_once_for_each_outage(world, seconds
         assert len(logged(world, "makes up each run", logging.WARNING)) == outages * warnings
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_alone", [True, False])
 @story
 async def test_a_node_that_restarts_alone_says_for_whom_its_schedule_waits(world, is_alone):
@@ -320,6 +321,7 @@ async def run_at(host, time, ticks):
     await host.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new", "changed", "expected"),
     [
@@ -343,6 +345,7 @@ def test_a_changed_schedule_counts_from_the_change(old, new, changed, expected):
     World(FIRST).play(play)
 
 
+@pytest.mark.slow
 @story
 async def test_the_first_run_after_a_change_is_made_up(world):
     host, midnight = await stopped_at_midnight(world)

@@ -246,6 +246,7 @@ async def test_each_run_of_a_schedule_counts_from_one(world):
     assert runs == [1, 2, 3, 1, 1]
 
 
+@pytest.mark.slow
 @each_kind
 @story
 async def test_attempt_raises_outside_of_its_run(world, kind):

@@ -338,6 +338,7 @@ async def test_keys_that_are_busy_with_calls_leave_their_slots_to_others(world, 
     assert office.most == 2
 
 
+@pytest.mark.slow
 @story
 async def test_a_key_that_is_always_busy_gets_its_turn_beside_a_backlog(world):
     office = Office()

@@ -324,6 +324,7 @@ class Ledger(Entity):
         return 100 // parts
 
 
+@pytest.mark.slow
 @both
 @story
 async def test_a_decorator_may_look_at_the_arguments_that_it_passes_on(world, place):

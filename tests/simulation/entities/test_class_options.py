@@ -60,6 +60,7 @@ async def test_a_wrong_attribute_is_named_at_the_start(world, attributes):
     assert all(f"Poll.{name}" in str(error.value) for name in attributes)
 
 
+@pytest.mark.slow
 @story
 async def test_a_caller_on_any_node_hears_where_the_quorum_comes_from(world):
     nodes = host, _ = await world.cluster(2)

@@ -169,6 +169,7 @@ def test_a_backup_has_the_reminders(make_store, make_target, tmp_path, monkeypat
     World().play(play)
 
 
+@pytest.mark.slow
 @story
 async def test_hosts_without_disks_wait_for_a_database_that_is_down(world):
     woken, store = [], Database()

@@ -138,6 +138,7 @@ async def test_adoption_and_deletion_spare_the_plain_key(world, deletion):
     assert len(logged(world, "adopts the record")) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("failing_write", [None, 1, 2])
 @story
 async def test_a_reminder_of_0_3_0_moves_with_its_idempotency_keys(world, monkeypatch, failing_write):
@@ -163,6 +164,7 @@ async def test_a_reminder_of_0_3_0_moves_with_its_idempotency_keys(world, monkey
     assert await texts(host) == ["reminded", "reminded"]
 
 
+@pytest.mark.slow
 @story
 async def test_a_later_reminder_stays_with_the_plain_key(world):
     host = await start(world)

@@ -56,6 +56,7 @@ class ConcurrentJob(Job):
         return "handed over"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [Job, ConcurrentJob])
 @pytest.mark.parametrize("end", ["idle", "timers", "stop", "kill", "restart", "refusal", "crash", "failed init"])
 @story

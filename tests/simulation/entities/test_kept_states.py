@@ -53,6 +53,7 @@ async def saves(self):
     await self.save(self.state)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["idle", "stop"])
 @pytest.mark.parametrize(("handoff", "kept"), [(saves, "tea"), (lambda self: None, None)], ids=["saves", "doesn't"])
 @story
@@ -65,6 +66,7 @@ async def test_none_deletes_the_state_unless_the_handoff_has_saved(world, end, h
     assert await host.run(Box.ref(1).get) == kept
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["raises", "hangs", "too large", "store"])
 @story
 async def test_an_idle_entity_goes_on_until_its_state_is_stored(world, fault):

@@ -103,6 +103,7 @@ async def read(stream, into):
     return into
 
 
+@pytest.mark.slow
 @both
 @story
 async def test_an_entity_knows_its_key_and_its_node(world, placement):

@@ -85,6 +85,7 @@ async def test_a_first_refusal_that_changes_nothing_interrupts_nothing(world, ru
     assert runs == [1] and not logged(world, "a refusal of")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("attribute", ["steps", "cancelled", "lock", "extra", "guard"])
 @story
 async def test_a_refusal_that_restarts_a_job_names_the_attribute(world, runs, attribute):

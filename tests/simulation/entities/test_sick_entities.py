@@ -212,6 +212,7 @@ async def test_a_stuck_method_is_reported_once_with_its_stack(world):
     reading.cancel()
 
 
+@pytest.mark.slow
 @story
 async def test_a_method_that_waits_for_the_store_is_not_to_be_restarted(world):
     hosts = await hosts_of(world, 3)

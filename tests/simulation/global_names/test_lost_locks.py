@@ -30,6 +30,7 @@ async def locked_job(world):
     return members, events
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["stop", "kill"])
 @story
 async def test_a_block_ends_when_all_members_do(world, end):
@@ -43,6 +44,7 @@ async def test_a_block_ends_when_all_members_do(world, end):
     assert events == ["began", "lost"]
 
 
+@pytest.mark.slow
 @story
 async def test_a_block_outlasts_a_rolling_update(world):
     members, events = await locked_job(world)

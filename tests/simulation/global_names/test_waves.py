@@ -37,6 +37,7 @@ async def test_a_late_echo_does_not_hide_a_client_that_a_later_wave_has_reported
     assert answers == {origin.name: "free", busy.name: "free", client.name: "taken"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_of_two_clients_beside_a_busy_member_only_one_gets_a_name(seed):
     async def register(node):

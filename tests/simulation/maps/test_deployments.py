@@ -215,6 +215,7 @@ async def test_they_also_go_while_the_new_run_does_not_open_the_map(world, persi
     await world.until(lambda: dict(copy_of(watcher)) == expected, within=5)
 
 
+@pytest.mark.slow
 @story
 async def test_a_run_that_opens_a_map_again_keeps_its_keys(world):
     _, writer = hosts = await world.cluster(2, list_itself)

@@ -158,6 +158,7 @@ async def test_a_full_map_frees_no_key_that_this_turn_has_seen(world):
     await host.run(write, copy_of(host))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("longer", [HOUR_MS, None])
 @pytest.mark.parametrize("is_freed", [False, True])
 @pytest.mark.parametrize("how", ["clear", "aclear"])

@@ -155,6 +155,7 @@ async def test_the_work_follows_the_writes_and_not_the_map(world, monkeypatch):
     assert sum(looked_at) < 1000
 
 
+@pytest.mark.slow
 @story
 async def test_a_client_warns_of_writes_that_end_with_its_file(world):
     (member,) = await world.cluster(1)

@@ -58,6 +58,7 @@ def lacks_nothing(m):
         return m["limit"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("read", [has_key, lacks_nothing, lambda m: m.get("limit")])
 @story
 async def test_a_key_that_a_read_has_missed_takes_no_write_until_the_map_has_caught_up(world, read):

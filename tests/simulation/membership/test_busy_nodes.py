@@ -58,6 +58,7 @@ def test_a_pause_cuts_no_link_between_other_nodes_and_a_hang_ends_no_other_lease
     World(seed).play(pause_and_hang)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pause_at", [4, 5, 6])
 @story
 async def test_the_pauses_of_two_nodes_do_not_add_up(world, pause_at):

@@ -48,6 +48,7 @@ async def broadcast_much(sender, _):
     await sender.run(lambda: [sender.node.gossip.broadcast("news", LARGE[:60_000]) for _ in range(50)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("obstacle", [send_large, broadcast_much, fill_a_mailbox])
 def test_leases_and_votes_pass_user_data(obstacle):
     @story

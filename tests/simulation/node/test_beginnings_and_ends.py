@@ -133,6 +133,7 @@ async def test_an_early_publisher_waits_instead_of_filling_the_memory(world):
     assert [number for number, _ in notes] == list(range(25))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ADDRESSES)
 @story
 async def test_a_call_comes_after_the_early_casts(world, way):
@@ -317,6 +318,7 @@ async def supervised_from_afar(world, count, shutdown):
     return here, there, cleanups
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("shutdown", "finished"), [(30, 3), ("infinity", 3), (float("inf"), 3), (7, 0)])
 @story
 async def test_children_on_another_node_get_their_shutdown(world, shutdown, finished):

@@ -73,6 +73,7 @@ async def test_the_effect_arrives_or_the_program_gets_an_error(world, operation,
         assert warnings_of(world) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("operation", ROWS)
 @story
 async def test_nodes_that_stop_together_wait_for_nobody_and_report_nothing(world, operation):

@@ -53,6 +53,7 @@ async def test_a_stop_waits_for_a_burst_of_broadcasts(world):
     assert received == payloads
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("condition", ["is busy", "has left"])
 @story
 async def test_a_stop_waits_for_a_peer_that_only_seems_dead(world, condition):

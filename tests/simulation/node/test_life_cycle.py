@@ -99,6 +99,7 @@ async def test_the_end_of_a_client_waits_for_no_confirmed_write(world):
     assert world.now - began < 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("returns", [False, True])
 @story
 async def test_an_ending_client_waits_for_the_restart_of_its_last_member(world, returns):

@@ -264,6 +264,7 @@ async def test_a_cancelled_call_does_not_begin(world, place):
     assert begun == [0, 2]
 
 
+@pytest.mark.slow
 @both
 @pytest.mark.parametrize("timeout", [5.0, True])
 @story

@@ -70,6 +70,7 @@ async def serve(world, where, **attributes):
     return host if where == "same node" else caller, host, handle, log
 
 
+@pytest.mark.slow
 @everywhere
 @story
 async def test_further_calls_wait_in_order_while_other_methods_go_on(world, where):

@@ -171,6 +171,7 @@ async def test_further_names_are_offered_with_their_server_which_then_stays_offe
     await host.run(start_and_hold)
 
 
+@pytest.mark.slow
 @story
 async def test_the_table_of_services_shows_the_metadata_of_each_instance(world):
     caller, (observable, other), _ = await labelled_fleet(world, V1, {Atom("zone"): "\x1b"})
@@ -198,6 +199,7 @@ async def test_where_binds_calls_casts_streams_and_moves(world):
     assert len(log) == 12 and {node for node, _ in log} == {host.name for host in canaries}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill", "unplug"])
 @pytest.mark.parametrize("canaries", [1, 2])
 @story
@@ -218,6 +220,7 @@ async def test_where_binds_the_calls_of_an_exported_address(world):
         assert await stable.run(stable.node.rpc, front.name, "barrel_p2p_pool", "call", ["work", 0]) == canary.name
 
 
+@pytest.mark.slow
 @story
 async def test_values_compare_as_terms_and_the_error_lists_them(world):
     caller, workers, _ = await labelled_fleet(world, {"v": 1}, {"v": True}, {"v": "a"}, {Atom("v"): 1})

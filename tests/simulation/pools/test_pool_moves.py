@@ -146,6 +146,7 @@ async def test_a_call_moves_to_an_instance_that_its_caller_has_never_dialled(wor
     assert await waiting == added.name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_local", [False, True])
 @story
 async def test_a_call_of_a_new_method_finds_an_instance_that_has_it(world, is_local):

@@ -86,6 +86,7 @@ async def test_each_unanswered_call_and_stream_counts_once(world, registry):
     assert counts == {"timeout": 1, "cancelled": 2}
 
 
+@pytest.mark.slow
 @story
 async def test_the_alerts_of_the_guide_have_series_and_count_the_workers_of_pools_only(world):
     async def app(node):

@@ -78,6 +78,7 @@ async def test_both_attempts_share_the_timeout(world):
     assert (len(log), world.now - began) == (2, pytest.approx(10, abs=0.1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("job", "error"), [("raise", CallError), ("refuse", Refused), (100, CallTimeout)])
 @story
 async def test_other_failures_are_not_retried(world, job, error):
@@ -87,6 +88,7 @@ async def test_other_failures_are_not_retried(world, job, error):
     assert len(log) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["pid", "registry", "without the option"])
 @story
 async def test_other_calls_are_not_retried(world, way):

@@ -34,6 +34,7 @@ async def host_of_run(world, log, number):
     return world.hosts[log[number - 1][0]]
 
 
+@pytest.mark.slow
 @promise("pools", "last-choice")
 @pytest.mark.parametrize("fault", FAULTS)
 @story
@@ -72,6 +73,7 @@ async def test_the_first_attempt_answers_after_a_pause(world):
     assert len(set(await asyncio.gather(*(caller.run(Worker.at(POOL).beside, 0.1) for _ in range(2))))) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("killed", [[1], [2], [1, 2], [2, 1]])
 @story
 async def test_only_the_loss_of_both_attempts_fails_a_call(world, killed):
@@ -87,6 +89,7 @@ async def test_only_the_loss_of_both_attempts_fails_a_call(world, killed):
     assert len(log) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("job", "error"), [("raise", CallError), ("refuse", Refused), (100, CallTimeout)])
 @story
 async def test_the_failure_of_the_second_attempt_is_that_of_the_call(world, job, error):
@@ -102,6 +105,7 @@ async def test_the_failure_of_the_second_attempt_is_that_of_the_call(world, job,
     assert sum(series(caller, "service.unanswered").values()) == (error is CallTimeout)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["blocked worker", "blocked caller", "frozen caller"])
 @story
 async def test_a_busy_node_causes_no_retry(world, fault):
@@ -113,6 +117,7 @@ async def test_a_busy_node_causes_no_retry(world, fault):
     assert await answer == worker.name and len(log) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("calls", [1, 9])
 @pytest.mark.parametrize("seconds", [0.3, 0.45, 0.6, 3])
 @story
@@ -127,6 +132,7 @@ async def test_a_caller_that_is_cut_off_retries_nothing(world, calls, seconds):
     assert not await failures(answers) and len(log) == calls
 
 
+@pytest.mark.slow
 @story
 async def test_the_calls_of_a_lost_zone_are_all_retried_in_another(world):
     caller, workers, log = await labelled_fleet(world, *[{"zone": "near"}] * 6, {})

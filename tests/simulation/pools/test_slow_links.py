@@ -73,6 +73,7 @@ async def test_a_pool_stays_near_the_capacity_of_its_link_and_recovers(world, na
     assert all(await asyncio.gather(*afterwards))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["plain", "concurrent", "limited"])
 @story
 async def test_callers_that_fit_into_their_timeouts_are_all_served(world, name):
@@ -83,6 +84,7 @@ async def test_callers_that_fit_into_their_timeouts_are_all_served(world, name):
     assert all(await asyncio.gather(*(web.run(keep_calling) for _ in range(20))))
 
 
+@pytest.mark.slow
 @story
 async def test_the_probes_of_a_slow_caller_hold_up_no_other_node(world):
     web = await slow_pool(world)

@@ -113,6 +113,7 @@ class Service:
         return [each if isinstance(each, str) else type(each) for each in await self.host.run(program)]
 
 
+@pytest.mark.slow
 @each_role
 @pytest.mark.parametrize("seed", seeds(1, for_release=50))
 @story
@@ -171,6 +172,7 @@ async def test_an_exception_among_the_results_fails_only_its_call(world, role):
     assert await service.together(["a", "refused", 5, "wrong", "b"]) == ["A", Refused, Refused, CallError, "B"]
 
 
+@pytest.mark.slow
 @each_role
 @pytest.mark.parametrize(
     ("text", "error"),
@@ -256,6 +258,7 @@ async def test_the_function_works_in_init_in_the_cleanup_and_without_a_server(wo
         await Upper().upper("refused")
 
 
+@pytest.mark.slow
 @story
 async def test_the_metrics_count_each_batch_once(world):
     service = await Service().start(world, "pool")

@@ -54,6 +54,7 @@ async def test_a_quick_process_gets_a_whole_burst(world, place, way, when_full):
     assert not warnings_of(world)
 
 
+@pytest.mark.slow
 @anywhere
 @anyhow
 @story

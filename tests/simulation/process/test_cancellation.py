@@ -221,6 +221,7 @@ async def test_a_slow_reader_keeps_its_stream(world, place):
     await reader.run(main)
 
 
+@pytest.mark.slow
 @everywhere
 @story
 async def test_a_timeout_around_a_read_is_no_end(world, place):

@@ -82,6 +82,7 @@ async def test_a_pool_offers_no_server_that_waits_for_a_cleanup(world):
     await host.run(program)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [WORKERS, via("registry", "worker"), via("global", "worker")])
 @story
 async def test_a_successor_starts_after_the_cleanup(world, name):

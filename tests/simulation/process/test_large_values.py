@@ -291,6 +291,7 @@ async def test_many_large_values_pass_a_slow_reader_at_a_linear_cost(world, way)
     assert many.peak_bytes < 12 * few.peak_bytes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by_rpc", [False, True])
 @story
 async def test_replies_beyond_their_budget_fail_only_their_own_calls(world, by_rpc):
@@ -308,6 +309,7 @@ async def test_replies_beyond_their_budget_fail_only_their_own_calls(world, by_r
     scene.assert_unharmed()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["pid", "entity"])
 @story
 async def test_calls_that_a_server_puts_off_keep_their_order_with_casts(world, kind):
@@ -405,6 +407,7 @@ async def test_a_moving_entity_takes_the_deferred_call_that_an_open_call_needs(w
     assert not warnings_of(world, "drain_timeout")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["pid", "entity"])
 @story
 async def test_no_call_overtakes_the_cast_of_a_slow_caller(world, kind):
@@ -427,6 +430,7 @@ async def test_no_call_overtakes_the_cast_of_a_slow_caller(world, kind):
     await fetching
 
 
+@pytest.mark.slow
 @story
 async def test_a_spawned_process_does_not_run_ahead_of_the_calls_of_its_tasks(world):
     async def program():
@@ -454,6 +458,7 @@ async def test_the_senders_in_a_line_take_turns(world):
     await flood
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["blocked", "killed", "disconnected"])
 @story
 async def test_each_wait_in_a_line_ends(world, fault):
@@ -477,6 +482,7 @@ async def test_each_wait_in_a_line_ends(world, fault):
     assert not runtime_of(scene.source.node).send_queues
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by_rpc", [False, True])
 @story
 async def test_a_request_that_suspends_nobody_is_encoded_at_once_until_the_channel_is_crowded(world, by_rpc):
@@ -495,6 +501,7 @@ async def test_a_request_that_suspends_nobody_is_encoded_at_once_until_the_chann
     assert all(await scene.source.run(program))
 
 
+@pytest.mark.slow
 @story
 async def test_a_call_times_out_at_a_channel_that_others_have_crowded(world):
     async def flood():
@@ -609,6 +616,7 @@ async def test_a_call_begins_after_the_casts_of_its_own_process_have_left(world)
     await scene.source.run(program)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["pid", "entity"])
 @story
 async def test_a_timeout_fires_after_the_callers_of_deferred_calls_have_left(world, kind):
@@ -639,6 +647,7 @@ async def test_a_timeout_fires_after_the_callers_of_deferred_calls_have_left(wor
     assert timeouts == ["timeout"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("beside", ["replies", "items"])
 @story
 async def test_no_reply_frees_a_server_that_a_cast_has_suspended(world, beside):

@@ -124,6 +124,7 @@ async def test_the_cleanup_comes_last_and_before_the_caller_learns_of_the_end(wo
     assert not warnings_of(world, "abandoned")
 
 
+@pytest.mark.slow
 @ROLES
 @story
 async def test_a_node_stops_after_the_cleanup_and_terminate(world, role):

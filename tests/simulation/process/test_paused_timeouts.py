@@ -146,6 +146,7 @@ async def test_a_gather_ends_with_its_timeouts_at_a_peer_that_takes_nothing(worl
     await scene.run_as(sender, program)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("address", ADDRESSES)
 @story
 async def test_a_pool_that_gives_up_on_a_hung_node_prolongs_no_wait_for_it(world, address):

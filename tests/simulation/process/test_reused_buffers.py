@@ -187,6 +187,7 @@ async def test_a_refusal_and_a_last_reply_are_fixed_too(world, role, raises):
     assert await caller.run(engine.end_with, "stop", raises) == bytes([19])
 
 
+@pytest.mark.slow
 @story
 async def test_a_local_entity_may_refuse_with_a_reason_that_cannot_be_sent(world):
     class Unsure(GenServer):

@@ -78,6 +78,7 @@ async def two_addresses(kind, worker):
     return pids if kind == "pid" else (("album", worker.name), ("cache", worker.name))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_process", [True, False])
 @pytest.mark.parametrize("kind", ["pid", "name", "registry", "pool", "entity"])
 @story
@@ -111,6 +112,7 @@ async def test_calls_to_one_server_keep_their_order_by_pid_and_by_name(world, in
     await web.run(lambda: asyncio.create_task(program(), context=None if in_process else Context()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_rival", [False, True])
 @pytest.mark.parametrize("kind", ["pid", "registry", "entity"])
 @story
@@ -295,6 +297,7 @@ class Album(GenServer):
         return len(uploads[0].file.read())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [10, SIZE])
 @pytest.mark.parametrize("kind", ["pid", "registry", "pool", "entity", "rpc"])
 @story

@@ -80,6 +80,7 @@ async def serve(node):
     await Notes.start(name="notes")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_local", [True, False])
 @pytest.mark.parametrize("role", ["server", "pool", "entity"])
 @story
@@ -178,6 +179,7 @@ async def test_casts_beyond_the_limit_of_running_calls_wait_while_other_messages
     assert done == list(range(10))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", ["pool", "entity"])
 @story
 async def test_a_graceful_stop_loses_no_cast_that_waits_for_room(world, role, monkeypatch):

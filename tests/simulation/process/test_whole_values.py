@@ -121,6 +121,7 @@ class Loyalty(Entity):
         return self.customer.visits
 
 
+@pytest.mark.slow
 @story
 async def test_the_state_of_handoff_is_stored_with_a_warning(world):
     (host,) = await world.cluster(1)

@@ -17,6 +17,7 @@ async def pair(world):
     return await world.cluster(2, max_message=1 << 20, **SMALL)
 
 
+@pytest.mark.slow
 @story
 async def test_a_slow_listener_sets_the_pace_and_misses_nothing(world):
     camera, web = await pair(world)
@@ -71,6 +72,7 @@ async def in_generator(node, queues):
         await asyncio.sleep(100)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stall", [in_block, in_generator])
 @story
 async def test_a_stalled_listener_ends_after_a_lease_and_the_others_go_on(world, stall):

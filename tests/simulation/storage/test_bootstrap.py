@@ -150,6 +150,7 @@ async def test_a_new_cluster_that_splits_has_one_history(world, size, split, sec
     await only_a_majority_saves(world, hosts, split)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.3, 2.0])
 @pytest.mark.parametrize("end", ["stop", "kill"])
 @story
@@ -160,6 +161,7 @@ async def test_a_first_host_that_is_known_to_have_ended_holds_nobody_up(world, e
     assert await ask(other, "first", timeout=20) == [["first"]] * len(KEYS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seconds", [0.3, None])
 @story
 async def test_a_first_host_of_two_that_is_lost_is_named_and_can_be_forgotten(world, seconds):
@@ -211,6 +213,7 @@ async def test_no_roster_is_bootstrapped_until_somebody_runs_init(world):
     await world.until(lambda: all(host.node.ready for host in hosts))
 
 
+@pytest.mark.slow
 @story
 async def test_a_host_that_serves_in_a_partition_waits_for_init_too(world):
     host = await world.start(
@@ -233,6 +236,7 @@ async def test_init_outlives_a_power_failure_and_the_node_that_ran_it(world):
     assert await later_kind_works(await world.start("third", contact_nodes=[second.name], auto_init=False))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", [None, "saved"])
 @story
 async def test_a_cluster_that_has_a_roster_needs_no_init(world, line):

@@ -59,6 +59,7 @@ async def test_no_process_answers_from_a_discarded_history(world, saves):
         assert [await add(host, []) for host in hosts] == [stored, stored]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loser", [0, 1])
 @story
 async def test_only_the_claim_of_the_longer_history_can_write(world, loser):

@@ -406,6 +406,7 @@ async def test_the_last_holder_says_that_it_keeps_the_states(world):
     assert len(logged(world, "no other host has taken over")) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_at_once", [True, False])
 @story
 async def test_a_full_stop_logs_no_warning_about_the_states(world, is_at_once):
@@ -416,6 +417,7 @@ async def test_a_full_stop_logs_no_warning_about_the_states(world, is_at_once):
     assert not warnings_of(world, "saved states")
 
 
+@pytest.mark.slow
 @story
 async def test_a_host_warns_if_the_hosts_that_stay_cannot_take_over(world):
     leaving, _, *killed = await hosts_of(world, 5)

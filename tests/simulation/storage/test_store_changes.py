@@ -196,6 +196,7 @@ async def test_a_host_remembers_its_database_until_the_mark_is_deleted(world, tm
     assert await add(host, "milk") == ["tea", "milk"]
 
 
+@pytest.mark.slow
 @story
 async def test_a_mark_without_an_identity_accepts_only_a_used_database_and_then_remembers_it(world):
     used, also_used = (IdentifiedDatabase({("cart", b"\0probe"): (1, None)}) for _ in range(2))

@@ -175,6 +175,7 @@ async def test_time_passes_for_a_loop_that_never_rests(world):
 # --- nodes ------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @story
 async def test_a_killed_node_runs_nothing_more_and_its_host_says_so(world):
     steps = []

@@ -175,6 +175,7 @@ def test_clearing_away_replaced_reminders_keeps_the_others(world: RunsModel) -> 
     assert [(round(now), key) for now, key in world.fired(10.0)] == [(2, "postponed"), (3, 3), (4, 4), (5, 5)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("parts, retry_s", [(ALL, None), (ALL, 5.0), ([], None)])
 def test_the_work_of_a_turn_does_not_grow_with_the_due_reminders(parts: Any, retry_s: float | None) -> None:
     def longest_turn(count: int) -> int:

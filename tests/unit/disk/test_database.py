@@ -54,6 +54,7 @@ def test_a_script_ends_where_a_change_is_missing(database):
     assert database.native.in_transaction() and database.execute("SELECT * FROM items") == [("tea",)]
 
 
+@pytest.mark.slow
 def test_closing_ends_a_scan_with_an_error(database):
     database.run([Statement(INSERT, [(number,) for number in range(20_000)])])
     rows = database.scan("SELECT name FROM items")
@@ -63,6 +64,7 @@ def test_closing_ends_a_scan_with_an_error(database):
         list(rows)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [0, 1, 20_000])
 def test_a_scan_gives_all_rows_before_its_error(database, count):
     database.run([Statement(INSERT, [(number,) for number in range(count + 2)])])

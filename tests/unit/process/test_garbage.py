@@ -40,6 +40,7 @@ async def start(kind: str, server: Pid) -> Pid:
     return await Silent.start()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_collections")
 @pytest.mark.parametrize("kind", ["receiver", "sleeper", "caller", "server"])
 @pytest.mark.parametrize("how", ["shutdown", "kill", "cancel"])

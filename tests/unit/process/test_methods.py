@@ -99,6 +99,7 @@ async def test_the_requests_of_a_handle(place: Place) -> None:
         await anext(Agent.at(await place.start(Mirror)).tokens(1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("request_", "text"),
     [
@@ -331,6 +332,7 @@ async def test_concurrent_calls_have_a_bound(place: Place, monkeypatch: pytest.M
     assert await task == await agent.think() == "thought"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [0, 1, WINDOW, 100])
 async def test_a_stream_brings_all_items_and_leaves_nothing_behind(place: Place, count: int) -> None:
     pid = await place.start(Agent)
@@ -366,6 +368,7 @@ async def test_the_death_of_the_reader_cancels_a_stream_that_is_still_referred_t
         await anext(reading)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("concurrent", [True, False])
 @pytest.mark.parametrize("error", [Refused, ValueError])
 async def test_an_error_in_a_stream_comes_after_its_items(

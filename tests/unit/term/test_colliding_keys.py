@@ -70,6 +70,7 @@ def test_a_map_with_colliding_keys_is_no_dict(colliding: list[Any]) -> None:
     assert type(term_map([(key, 1) for key in colliding])) is TermMap, "nor is one that we make of such keys"
 
 
+@pytest.mark.slow
 def test_colliding_terms_have_keys_with_different_hashes(colliding: list[Any]) -> None:
     """Our own tables have these keys, so no sequence of writes makes them slow."""
     assert len({hash(term_key(key)) for key in colliding}) == len(colliding)

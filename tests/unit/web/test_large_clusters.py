@@ -41,6 +41,7 @@ MANY = range(20_000)
 PROCESS = {"pid": Pid(NODES[1], 1, 0, 1), "name": "n", "mailbox": 1, "wakes": 1, "state": Atom("receiving")}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "lie",
     [
