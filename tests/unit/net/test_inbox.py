@@ -118,7 +118,9 @@ def test_a_heavy_message_that_nobody_keeps_is_freed_by_the_thread_and_leaves_the
         gc.set_threshold(*thresholds)
         gc.callbacks.remove(collects)
     assert set(freed) == {"barrel-decode_0" if has_gil() else "barrel_p2p-io"}
-    assert max(young, default=0) < 100_000
+    # Without the GIL there are no generations, so each collection sees all old objects, such as ``many_lists``.
+    if has_gil():
+        assert max(young, default=0) < 100_000
 
 
 def containers_in(term: object) -> list[object]:
