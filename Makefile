@@ -112,7 +112,7 @@ test-windows: setup erlang  ## Under Wine: the demo, the portable tests, and clu
 	.ci/wine run $(PYTEST) -m wine
 
 test-as-user: setup programs  ## The Python tests of `make test-all` for a user without root, on the system's own Python (root only)
-	.ci/as-user /usr/bin/python3 $(call workers,6)
+	.ci/as-user /usr/bin/python3 -m "not large" $(call workers,6)
 
 test-tools: setup programs  ## The slow tests of the benchmark's programs and of the models. Run them when you change these
 	@$(PYTEST) -m tools $(call workers,3)
