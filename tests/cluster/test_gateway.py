@@ -20,7 +20,7 @@ import httpx
 import pytest
 from fastapi import HTTPException
 
-from barrel_p2p import CallError, GenServer, Refused, method, self_pid, spawn, via
+from barrel_p2p import CallError, GenServer, Node, Refused, method, self_pid, spawn, via
 from barrel_p2p.testing import LocalCluster
 from harness.cli.shell import BARREL
 from harness.net.switch import Switch
@@ -340,17 +340,23 @@ async def test_the_window_of_the_rate_limit_ends_after_a_minute() -> None:
             await cluster.advance(60)
 
 
-@pytest.mark.slow
-async def test_a_session_ends_after_an_hour(monkeypatch: pytest.MonkeyPatch) -> None:
+async def run_worker(node: Node, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
+    """Run the example's worker on a node until it serves. Returns the names of its module."""
     worker = runpy.run_path(str(EXAMPLE / "worker.py"))
-    monkeypatch.setitem(sys.modules, "worker", SimpleNamespace(**worker))
     monkeypatch.setenv("MODEL", "echo")
     monkeypatch.setenv("VERSION", "1")
-    front = runpy.run_path(str(EXAMPLE / "front.py"))
+    spawn(worker["main"], node, node=node)
+    await until(lambda: node.registry.lookup("models"), LIMIT)
+    return worker
+
+
+@pytest.mark.slow
+async def test_a_session_ends_after_an_hour(monkeypatch: pytest.MonkeyPatch) -> None:
     async with LocalCluster(1) as cluster:
         (node,) = cluster.nodes
-        spawn(worker["main"], node, node=node)
-        await until(lambda: node.registry.lookup("models"), LIMIT)
+        worker = await run_worker(node, monkeypatch)
+        monkeypatch.setitem(sys.modules, "worker", SimpleNamespace(**worker))
+        front = runpy.run_path(str(EXAMPLE / "front.py"))
         node.maps.open("limits")["acme"] = {"per_minute": 1, "at_once": 1}
         front["log_in"].__globals__["node"] = node  # A client would not follow `advance`.
         session = await front["log_in"]("acme", "ann")
@@ -363,13 +369,9 @@ async def test_a_session_ends_after_an_hour(monkeypatch: pytest.MonkeyPatch) -> 
 
 @pytest.mark.slow
 async def test_a_misspelled_limit_is_no_refusal_of_the_tenant(monkeypatch: pytest.MonkeyPatch) -> None:
-    worker = runpy.run_path(str(EXAMPLE / "worker.py"))
-    monkeypatch.setenv("MODEL", "echo")
-    monkeypatch.setenv("VERSION", "1")
     async with LocalCluster(1) as cluster:
         (node,) = cluster.nodes
-        spawn(worker["main"], node, node=node)
-        await until(lambda: node.registry.lookup("models"), LIMIT)
+        worker = await run_worker(node, monkeypatch)
         node.maps.open("routes")["echo"] = {"stable": 1}
         node.maps.open("limits")["acme"] = {"per_minute": 1, "at_onse": 1}
         with pytest.raises(CallError, match="at_once") as caught:
