@@ -56,7 +56,6 @@ class Node:
         self.skew_ms = world.rng.randrange(-500, 500) + world.rng.choice([-1, 0, 0, 1]) * 86_400_000
         self.floor = world.disks[name]
         self.timers: dict[Any, StartTimer] = {}
-        self.is_old = world.rng.random() < 0.25
         self.votes = Votes(
             name,
             lease_s=LEASE_S,
@@ -64,7 +63,6 @@ class Node:
             voters=lambda _: NAMES,
             rng=world.rng,
             now=self.clock(),
-            understands_renew=lambda voter: not self.is_old and voter in world.nodes and not world.nodes[voter].is_old,
         )
 
     def clock(self) -> float:

@@ -34,6 +34,7 @@ V0_10_0 = "262959d8"
 V0_11_0 = "e4b24864"
 V0_12_0 = "501ef2f8"
 V0_13_0 = "5f41eab9"
+V0_14_0 = "24f6bc1f"
 #: Every release, the oldest first.
 RELEASES = (
     V0_1_0_FIRST,
@@ -50,6 +51,7 @@ RELEASES = (
     V0_11_0,
     V0_12_0,
     V0_13_0,
+    V0_14_0,
 )
 TRIES_ALL = bool(os.environ.get("TEST_ALL_RELEASES"))
 #: The releases that the tests build and run. The files of the others come from ``old_files.py``.

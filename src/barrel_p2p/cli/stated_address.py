@@ -23,7 +23,7 @@ async def stated_address(node: Node, member: Atom, target: Atom) -> Answer:
 async def _answer(place: str, host: str, lease: Lease) -> Answer:
     stated = lease.stated
     if stated is None and lease.is_alive:
-        return Answer(place, "knows it, but its port hasn't arrived: 0.13.0 and the Erlang library pass on no address")
+        return Answer(place, "knows it, but its port hasn't arrived: the Erlang library passes on no address")
     if stated is None:
         return Answer(place, "knows no living node of that name")
     if not stated.port:

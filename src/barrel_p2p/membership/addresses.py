@@ -5,7 +5,7 @@ notice or the next incarnation. After a death it stays for as long as the node i
 node may only be cut off.
 
 Only the packed heartbeats between neighbours have addresses (``packing.py``). A lease may also come without one: in a
-copy, in a broadcast, or through an older node. So addresses have an order of their own, and the greatest one counts.
+copy, in a broadcast, or through an Erlang node. So addresses have an order of their own, and the greatest one counts.
 A node that hears a false address of its own refutes it with a greater one, as in SWIM and memberlist. A version counts
 only up to the number of the node's heartbeat, so a greater one always exists.
 
@@ -23,7 +23,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from barrel_p2p.distribution.kernel import Kernel
-from barrel_p2p.membership.address_hints import AddressHints
 from barrel_p2p.membership.node_leases import NodeLeases
 from barrel_p2p.membership.peer import State
 from barrel_p2p.membership.table import MembershipTable
@@ -63,13 +62,9 @@ class Addresses(Cluster):
         self._entries: dict[Atom, _Entry] = {}  # until the incarnation ends, or ``sweep`` finds the node forgotten
         self._news = asyncio.Event()
         self._has_far_neighbour = False  # One of the latest neighbours is beyond loopback.
-        self._hints = AddressHints(kernel, overlay, table, leases, self.of)
         if not kernel.options.over_tcp:
             kernel.carrier.locator.cluster = self
             kernel.migration.on_host_change.append(self.review_own)
-
-    def stop(self) -> None:
-        self._hints.stop()
 
     def of(self, node: Atom) -> Stated | None:
         """The address of the node's latest incarnation."""
@@ -105,13 +100,12 @@ class Addresses(Cluster):
     def _put(self, node: Atom, creation: int, stated: Stated) -> None:
         self._entries[node] = _Entry(creation, stated)
         self._news.set()
-        self._hints.stated(node)
         self._changed(node)
 
     # --- what a dial asks ---------------------------------------------------------------------------------------------
 
     def lease_of(self, node: Atom) -> Lease:
-        stated = self.of(node) or self._hints.address_of(node)
+        stated = self.of(node)
         if stated is not None and self._has_far_neighbour and is_loopback(stated.ip):
             stated = replace(stated, ip="")  # It may belong to another machine.
         peer = self._table[node]

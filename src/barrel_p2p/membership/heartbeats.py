@@ -1,4 +1,4 @@
-"""Carries heartbeats between Python neighbours, each in the form that the neighbour understands."""
+"""Carries heartbeats between Python neighbours."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.addresses import Addresses
 from barrel_p2p.membership.lease_table import MAX_NODES
 from barrel_p2p.membership.node_leases import Heartbeat, NodeLeases
-from barrel_p2p.membership.packing import HeartbeatTable, Malformed, Message, without_addresses
+from barrel_p2p.membership.packing import HeartbeatTable, Malformed, Message
 from barrel_p2p.membership.table import MembershipTable
 from barrel_p2p.term.types import Atom
 
@@ -123,8 +123,6 @@ class HeartbeatExchange:
             self._send_to(channel, message)
 
     def _send_to(self, channel: Channel, message: Message) -> None:
-        if not channel.understands(Feature.STATED_ADDRESSES):
-            message = without_addresses(message)
         self._context.send(channel.name, PACKED, message, urgency=Urgency.ALWAYS)
 
     def _take_plain(self, channel: Channel, message: object) -> None:

@@ -9,8 +9,8 @@ node in it takes the next slot.
 
 A receiver must get each message, in order. One that has missed some starts again with ``table``, which renews no lease.
 
-For a neighbour that understands them, a message may end with the stated addresses of the nodes in its list, as one
-binary (``net/discovery/stated.py``). An address is sent once, and stays in the table until the node's creation changes.
+A message may end with the stated addresses of the nodes in its list, as one binary (``net/discovery/stated.py``).
+An address is sent once, and stays in the table until the node's creation changes.
 """
 
 from __future__ import annotations
@@ -37,10 +37,6 @@ Message = tuple[Any, ...]
 
 class Malformed(ValueError):
     """A peer sent a term that isn't a message of this protocol."""
-
-
-def without_addresses(message: Message) -> Message:
-    return message[: 2 if message[0] == TABLE else 3]
 
 
 class HeartbeatTable:

@@ -237,7 +237,6 @@ class Membership(PeerListener, NodeService):
         """Send the stop notice. Wait until it has left the send queues, because a channel that closes drops it."""
         self._timers.close()
         self._transport_probes.cancel()
-        self.addresses.stop()
         self._lease_changes.clear()
         await self.paths.stop()
         neighbours = self._replication.neighbours

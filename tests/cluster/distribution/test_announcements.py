@@ -25,7 +25,7 @@ from harness.waiting import until
 pytestmark = pytest.mark.usefixtures("carrier")
 
 NEXT = Announcement("7.1.0", OURS.newest, OURS.newest + 1, OURS.features | {"barrel_p2p_teleport"})
-LAST = Announcement("0.13.0", 12, OURS.oldest, OURS.features)
+LAST = Announcement("0.14.0", 13, OURS.oldest, OURS.features)
 TOO_NEW = Announcement("8.0.0", OURS.newest + 1, OURS.newest + 2, OURS.features)
 TOO_OLD = Announcement("0.0.9", 0, OURS.oldest - 1, frozenset())
 

@@ -7,9 +7,6 @@ from random import Random
 import pytest
 
 from barrel_p2p import Atom, CallTimeout, Entity, GenServer, NotConnected, call, method
-from barrel_p2p.distribution.announcement import Feature
-from barrel_p2p.distribution.channel import Channel
-from barrel_p2p.membership import address_hints
 from barrel_p2p.membership.heartbeats import PACKED
 from barrel_p2p.membership.node_leases import REMEMBER_MS
 from barrel_p2p.membership.service import Membership
@@ -20,7 +17,6 @@ from harness.logs import warnings_of
 from harness.samples import seeds
 from harness.stories import story
 
-POD = Atom("pod@pod.example")
 
 
 def stated(host, name):
@@ -57,18 +53,6 @@ def sent_to(world, service):
 
 def has_addresses(message):
     return len(message) > {"table": 2, "beats": 3}[message[0]]
-
-
-@pytest.fixture
-def old_nodes(monkeypatch):
-    """Nodes whose names begin with ``old`` get no addresses, so they pass none on."""
-    understands = Channel.understands
-
-    def as_last_release(channel, feature):
-        is_lacking = feature is Feature.STATED_ADDRESSES and channel.name.startswith("old")
-        return not is_lacking and understands(channel, feature)
-
-    monkeypatch.setattr(Channel, "understands", as_last_release)
 
 
 @story
@@ -225,79 +209,3 @@ async def test_another_member_at_the_usual_port_is_no_fault(world):
         await other.run(other.node.connect, worker.name)
     await asyncio.sleep(1)
     assert warnings_of(world) == []
-
-
-@pytest.mark.slow
-@story
-async def test_an_older_node_gets_no_address(world, old_nodes):
-    old = await world.start("old")
-    first, second = world.host("first"), world.host("second")
-    world.cut(first, second)
-    messages = sent_to(world, PACKED)
-    for host in (first, second):
-        await host.start(contact_nodes=[old.name])
-    await world.until(lambda: second.name in first.node.members())
-    await asyncio.sleep(10)
-    assert not any(has_addresses(message) for receiver, message in messages if receiver == old.name)
-
-
-# --- the hints of the last release ------------------------------------------------------------------------------------
-
-
-async def tell_hints(sender, receiver, message):
-    await sender.run(kernel_of(sender.node).send, receiver.name, address_hints.NAME, message)
-    await asyncio.sleep(1)
-
-
-@story
-async def test_a_cluster_of_this_release_has_no_hints(world):
-    first, _ = await world.cluster(2)
-    messages = sent_to(world, address_hints.NAME)
-    pod = await world.start(POD, contact_nodes=[first.name])
-    await world.until(lambda: all_know([first, pod]))
-    await asyncio.sleep(1)
-    assert messages == []
-
-
-@story
-async def test_a_hint_reaches_all_nodes_and_expires(world):
-    first, second, third = await world.cluster(3)
-    await tell_hints(first, second, [(POD, 7, "10.1.0.7", 4433, 6)])
-    assert stated(second, POD).ip == stated(third, POD).ip == "10.1.0.7"
-    await asyncio.sleep(6)
-    assert not any(stated(host, POD) for host in world.hosts.values())
-
-
-@pytest.mark.slow
-@story
-async def test_a_peer_can_leave_only_so_many_hints_for_so_long(world):
-    first, second = await world.cluster(2)
-    pods = [Atom(f"pod@pod-{number}.example") for number in range(address_hints.MAX_HINTS + 10)]
-    for some in (pods[:100], pods[100:]):
-        await tell_hints(first, second, [(pod, 7, "10.1.0.7", 4433, 10**30) for pod in some])
-    assert sum(stated(second, pod) is not None for pod in pods) == address_hints.MAX_HINTS
-    await asyncio.sleep(address_hints.LIFE_S)
-    assert not any(stated(second, pod) for pod in pods)
-
-
-@story
-async def test_unusable_hints_are_ignored(world):
-    first, second = await world.cluster(2)
-    by_address, address = Atom("pod@10.1.0.6"), ("10.1.0.7", 4433)
-    entries = [
-        (POD, 7, "127.0.0.1", 4433, 60),  # of another machine
-        (POD, 7, "other.example", 4433, 60),
-        (POD, 7, "fe80::1%" + "x" * 100, 4433, 60),
-        (POD, 7, "10.1.0.7", 0, 60),
-        (POD, 7, "10.1.0.7", 1 << 16, 60),
-        (POD, 1 << 32, *address, 60),
-        (POD, 7, *address, -(10**400)),
-        (POD, 7, *address),
-        (Atom("no name"), 7, *address, 60),
-        (by_address, 7, *address, 60),
-        None,
-    ]
-    for message in (entries, (POD, 7, *address, 60), b"junk"):
-        await tell_hints(first, second, message)
-    assert not any(stated(second, node) for node in (POD, by_address, Atom("no name")))
-    assert first.name in second.node.nodes()

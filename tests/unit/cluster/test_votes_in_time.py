@@ -52,7 +52,6 @@ class Network:
     def __init__(self) -> None:
         self.now = 100.0
         self.voters = defaultdict(lambda: NODES, VOTERS)
-        self.old: set[Atom] = set()  # These don't understand a renewal of many names.
         self.nodes = {node: self.new_votes(node, now=0.0) for node in NODES}
         self.cut: set[Atom] = set()
         self.timers: dict[tuple[Atom, Any], float] = {}
@@ -68,7 +67,6 @@ class Network:
             rng=Random(node),
             now=now,
             partition=lambda name: name,
-            understands_renew=lambda voter: voter not in self.old,
         )
 
     def tell(self, node: Atom, event: Any) -> None:
@@ -153,16 +151,6 @@ def test_a_renewal_names_a_bounded_number_of_leaders(network: Network, monkeypat
     for name in (0, 1, 2):
         network.tell(A, Resigned(name))
     assert network.count_renewal()[B, "renew"] == 2
-
-
-def test_a_voter_of_the_last_release_gets_a_question_for_each_name(network: Network) -> None:
-    network.old = {B, C, D}
-    network.stand(A, REPORT)
-    network.stand(A, CART)
-    network.run(2 * LEASE)
-    renewal = network.count_renewal()
-    assert (renewal[B, "ask"], renewal[B, "renew"], renewal[E, "ask"], renewal[E, "renew"]) == (2, 0, 0, 1)
-    assert network.story() == [(A, Won, REPORT), (A, Won, CART)]
 
 
 def test_a_leader_outlasts_the_restart_of_each_voter_in_turn(network: Network) -> None:

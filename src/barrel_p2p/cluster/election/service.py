@@ -15,7 +15,6 @@ from barrel_p2p.cluster.election import candidates, votes
 from barrel_p2p.cluster.election.quorum_check import QuorumCheck
 from barrel_p2p.cluster.election.tokens import TokenFile
 from barrel_p2p.cluster.placement import rendezvous
-from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel, Urgency
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.distribution.peer_driver import PeerDriver
@@ -315,7 +314,6 @@ class VotesDriver(PeerDriver):
             rng=context.rng,
             now=-inf if context.is_first_voter(context.name) else context.now(),
             partition=rendezvous.partition,
-            understands_renew=self._understands_renew,
             has_leader=election.state.entries.has,
             started_by=lambda voter: -inf if context.is_first_voter(voter) else membership.started_by(voter),
         )
@@ -332,10 +330,6 @@ class VotesDriver(PeerDriver):
             return []
         nodes = self._membership.table.python_members()
         return rendezvous.owners(nodes, part, len(nodes))
-
-    def _understands_renew(self, voter: Atom) -> bool:
-        channel = self._context.channel(voter)
-        return channel is not None and channel.understands(Feature.VOTE_RENEWALS)
 
     def received(self, channel: Channel, term: Any) -> None:
         self.tell(votes.Heard(channel.name, term))

@@ -7,8 +7,8 @@
     {renew, Creation, Number, LeaseMs, Fences}
     {renewed, Creation, Number, LeaseMs, Fences, Unknown}
 
-A node numbers its questions, and an answer repeats the number. ``renew`` goes only to voters with
-``Feature.VOTE_RENEWALS``. It names each leader by its token, because one creation of a node never uses a token twice.
+A node numbers its questions, and an answer repeats the number. ``renew`` names each leader by its token, because one
+creation of a node never uses a token twice.
 """
 
 from __future__ import annotations

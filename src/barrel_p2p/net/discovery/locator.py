@@ -164,7 +164,7 @@ def _is_on_loopback(name: Atom) -> str:
 
 def _has_no_port(name: Atom) -> str:
     return (
-        f"{name} is in this cluster, but its port hasn't arrived. Nodes of 0.13.0 and of the Erlang library neither "
-        "state addresses nor pass them on. List the node in the option peers, or check that no firewall blocks the "
-        "usual port, which was tried"
+        f"{name} is in this cluster, but its port hasn't arrived. Nodes of the Erlang library neither state "
+        "addresses nor pass them on. List the node in the option peers, or check that no firewall blocks the usual "
+        "port, which was tried"
     )
