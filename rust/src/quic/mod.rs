@@ -41,6 +41,8 @@ pub enum Event {
     Connected {
         id: u64,
         certificate: Option<Vec<u8>>,
+        /// The protocol that the acceptor has chosen.
+        alpn: Vec<u8>,
     },
     /// Bytes of the authentication streams or of stream 0, before the distribution starts.
     Stream {

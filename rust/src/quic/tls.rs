@@ -1,4 +1,4 @@
-//! TLS 1.3 for the distribution: self-signed certificates, one ALPN, no resumption, no client certificates.
+//! TLS 1.3 for the distribution: self-signed certificates, a required ALPN, no resumption, no client certificates.
 
 use quinn_proto::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 pub fn server(
     certificate: &[u8],
     key: &[u8],
-    alpn: &[u8],
+    alpns: &[Vec<u8>],
 ) -> Result<Arc<QuicServerConfig>, String> {
     let certificate = CertificateDer::from(certificate.to_vec());
     let key = PrivateKeyDer::try_from(key.to_vec()).map_err(|e| format!("private key: {e}"))?;
@@ -23,7 +23,7 @@ pub fn server(
         .with_no_client_auth()
         .with_single_cert(vec![certificate], key)
         .map_err(|e| format!("certificate and private key: {e}"))?;
-    config.alpn_protocols = vec![alpn.to_vec()];
+    config.alpn_protocols = alpns.to_vec();
     // Erlang mishandles resumption with early data, and long-lived connections gain nothing from it.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
@@ -33,7 +33,7 @@ pub fn server(
         .map_err(text)
 }
 
-pub fn client(alpn: &[u8]) -> Result<Arc<QuicClientConfig>, String> {
+pub fn client(alpns: &[Vec<u8>]) -> Result<Arc<QuicClientConfig>, String> {
     let provider = crypto();
     let mut config = rustls::ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&rustls::version::TLS13])
@@ -41,7 +41,7 @@ pub fn client(alpn: &[u8]) -> Result<Arc<QuicClientConfig>, String> {
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(AnyCertificate(provider)))
         .with_no_client_auth();
-    config.alpn_protocols = vec![alpn.to_vec()];
+    config.alpn_protocols = alpns.to_vec();
     config.resumption = Resumption::disabled();
     config.enable_early_data = false;
     QuicClientConfig::try_from(config)

@@ -79,7 +79,7 @@ class Examination:
     """One connection over QUIC, reported step by step."""
 
     steps: tuple[str, ...] = STEPS
-    transport = "UDP (QUIC 1, TLS 1.3, ALPN erlang-dist)"
+    transport = "UDP (QUIC 1, TLS 1.3)"
 
     def __init__(self, client: Client) -> None:
         self.client = client

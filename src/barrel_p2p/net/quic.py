@@ -39,7 +39,9 @@ from barrel_p2p.term.codec import Codec
 
 log = logging.getLogger("barrel_p2p.quic")
 
-ALPN: Final = b"erlang-dist"
+#: Under this protocol, each message of the distribution handshake has a length. erlang_quic has it since 3.7.1.
+FRAMED_ALPN: Final = b"erlang-dist-2"
+ALPNS: Final = (FRAMED_ALPN, b"erlang-dist")
 MESSAGES: Final = _native.MESSAGES
 
 Event = tuple[Any, ...]
@@ -58,7 +60,7 @@ class QuicTransport(Transport):
         reset_key: 64 secret bytes that survive restarts. With them a restarted node can tell its peers at once that
             their connections are gone.
         on_accept: Called with each inbound connection after its TLS handshake. It must set the handler.
-        alpn: For tests.
+        alpns: The protocols that TLS offers and accepts, the preferred one first.
         high_water: A connection with this many queued bytes is congested.
         busy_wait_us: Time to look for more messages before the loop sleeps, see ``BusyWait``.
         options: Every name in ``_native.QUIC_OPTIONS``: ``idle_timeout_ms``, ``max_unauthenticated``, ...
@@ -78,7 +80,7 @@ class QuicTransport(Transport):
         private_key: bytes,
         reset_key: bytes,
         on_accept: Callable[[QuicConnection], None],
-        alpn: bytes = ALPN,
+        alpns: tuple[bytes, ...] = ALPNS,
         high_water: int = 1 << 20,
         busy_wait_us: int = 0,
         **options: int,
@@ -89,11 +91,11 @@ class QuicTransport(Transport):
             raise ConfigError(f"unknown QUIC option {', '.join(sorted(unknown))}; known options: {known}")
         super().__init__(codec, exact_codec, busy_wait_us, log)
         self.cork = Cork(self.loop)
-        self._identity = {
+        self._identity: dict[str, Any] = {
             "certificate": certificate,
             "private_key": private_key,
             "reset_key": reset_key,
-            "alpn": alpn,
+            "alpns": alpns,
         }
         self._options = {"send_high_water": high_water, "send_low_water": high_water // 4, **options}
         self._on_accept = on_accept
@@ -195,7 +197,7 @@ class QuicTransport(Transport):
         """
         if self._endpoint is not None:
             self._drive()  # peers that have come so far were shown the old certificate
-            self._endpoint.set_certificate(certificate, private_key, self._identity["alpn"])
+            self._endpoint.set_certificate(certificate, private_key)
         self._identity |= {"certificate": certificate, "private_key": private_key}
 
     async def close(self, reason: str = STOPPING) -> None:
@@ -330,8 +332,9 @@ class QuicTransport(Transport):
         connection.certificate_der = self._identity["certificate"]
         connection.is_pinned = self._listens_on_one_address
 
-    def _connected(self, id: int, certificate: bytes | None) -> None:
+    def _connected(self, id: int, certificate: bytes | None, alpn: bytes) -> None:
         connection = self._connections[id]
+        connection.alpn = alpn
         if connection.is_dialer:
             connection.certificate_der = certificate
         dialed = self._dials.get(id)

@@ -276,7 +276,7 @@ async def until_retry(sock: socket.socket) -> tuple[bytes, bytes]:
 
 async def test_another_alpn_is_refused_by_the_acceptor() -> None:
     site = await Site().listen()
-    stranger = Site(alpn=b"h3")
+    stranger = Site(alpns=(b"h3",))
     with pytest.raises(NotConnected, match="no common ALPN"):
         await stranger.dial(site)
     assert site.accepted.empty()

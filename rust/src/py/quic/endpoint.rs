@@ -62,8 +62,7 @@ impl QuicEndpoint {
     }
 
     #[new]
-    #[pyo3(signature = (codec, wake, *, certificate, private_key, reset_key, listen=None,
-                        alpn=b"erlang-dist".to_vec(), options=None))]
+    #[pyo3(signature = (codec, wake, *, certificate, private_key, reset_key, alpns, listen=None, options=None))]
     #[allow(clippy::too_many_arguments)]
     fn new(
         py: Python<'_>,
@@ -72,8 +71,8 @@ impl QuicEndpoint {
         certificate: Vec<u8>,
         private_key: Vec<u8>,
         reset_key: Vec<u8>,
+        alpns: Vec<Vec<u8>>,
         listen: Option<(String, u16)>,
-        alpn: Vec<u8>,
         options: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Self> {
         let options = read_options(options)?;
@@ -85,7 +84,7 @@ impl QuicEndpoint {
             certificate: &certificate,
             private_key: &private_key,
             reset_key: &reset_key,
-            alpn: &alpn,
+            alpns: &alpns,
         };
         let core = Core::new(&identity, address, options).map_err(|e| match e {
             SetupError::Identity(text) => error(py, "ConfigError", text),
@@ -173,12 +172,9 @@ impl QuicEndpoint {
         py: Python<'_>,
         certificate: &[u8],
         private_key: &[u8],
-        alpn: &[u8],
     ) -> PyResult<()> {
         self.handle
-            .with_core(py, |core| {
-                core.set_certificate(certificate, private_key, alpn)
-            })?
+            .with_core(py, |core| core.set_certificate(certificate, private_key))?
             .map_err(|text| error(py, "ConfigError", text))
     }
 
@@ -269,9 +265,15 @@ impl QuicEndpoint {
                         .into_pyobject(py)?
                         .into_any()
                 }
-                Event::Connected { id, certificate } => {
+                Event::Connected {
+                    id,
+                    certificate,
+                    alpn,
+                } => {
                     let certificate = certificate.map(|der| PyBytes::new(py, &der));
-                    (CONNECTED, id, certificate).into_pyobject(py)?.into_any()
+                    (CONNECTED, id, certificate, PyBytes::new(py, &alpn))
+                        .into_pyobject(py)?
+                        .into_any()
                 }
                 Event::Stream {
                     id,

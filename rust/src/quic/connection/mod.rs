@@ -29,6 +29,7 @@ use crate::frame::Deframer;
 use crate::platform::RawFd;
 use bytes::Bytes;
 use messages::MessageStream;
+use quinn_proto::crypto::rustls::HandshakeData;
 use quinn_proto::{ConnectionError, Dir, StreamEvent};
 use rustls::pki_types::CertificateDer;
 use std::collections::{BTreeMap, VecDeque};
@@ -356,9 +357,14 @@ impl Connection {
         let certificate = certificate
             .and_then(|chain| chain.downcast::<Vec<CertificateDer<'static>>>().ok())
             .and_then(|chain| chain.first().map(|leaf| leaf.to_vec()));
+        let handshake = self.quic.crypto_session().handshake_data();
+        let alpn = handshake
+            .and_then(|data| data.downcast::<HandshakeData>().ok())
+            .and_then(|data| data.protocol);
         self.events.push_back(Event::Connected {
             id: self.id(),
             certificate,
+            alpn: alpn.unwrap_or_default(),
         });
     }
 

@@ -79,8 +79,21 @@ impl Connection {
         options.send_window.min(most) as usize
     }
 
+    /// Whether the peer has finished TLS too. A dialer learns that from HANDSHAKE_DONE (RFC 9001, section 4.1.2).
+    ///
+    /// A dialer's first bytes wait for it, because erlang_quic 3 loses bytes that it reads together with the end of TLS.
+    fn has_peer_ended_tls(&self) -> bool {
+        match self.phase {
+            Phase::Handshaking | Phase::Closed => false,
+            Phase::Unauthenticated if self.is_dialer => {
+                self.quic.stats().frame_rx.handshake_done > 0
+            }
+            Phase::Unauthenticated | Phase::Distribution => true,
+        }
+    }
+
     fn write_handshake(&mut self) {
-        if self.phase == Phase::Handshaking {
+        if !self.has_peer_ended_tls() {
             return;
         }
         let mut done = Vec::new();

@@ -51,10 +51,9 @@ impl Core {
         &mut self,
         certificate: &[u8],
         private_key: &[u8],
-        alpn: &[u8],
     ) -> Result<(), String> {
         self.configs
-            .set_certificate(certificate, private_key, alpn, &self.options)?;
+            .set_certificate(certificate, private_key, &self.options)?;
         if let Some(listener) = self.listener.and_then(|fd| self.endpoints.get_mut(&fd)) {
             listener.configure(false, &self.configs);
         }

@@ -21,7 +21,8 @@ pub struct Identity<'a> {
     pub certificate: &'a [u8],
     pub private_key: &'a [u8],
     pub reset_key: &'a [u8],
-    pub alpn: &'a [u8],
+    /// The protocols that it offers and accepts, the preferred one first.
+    pub alpns: &'a [Vec<u8>],
 }
 
 /// Why an endpoint can't be set up.
@@ -34,6 +35,7 @@ pub enum SetupError {
 pub struct Configs {
     listening: Arc<EndpointConfig>,
     client: Arc<QuicClientConfig>,
+    alpns: Vec<Vec<u8>>,
     /// Seals the tokens of Retry packets. It outlives a change of the certificate.
     token_key: Arc<dyn HandshakeTokenKey>,
     server: Arc<ServerConfig>,
@@ -43,12 +45,13 @@ pub struct Configs {
 
 impl Configs {
     pub fn new(identity: &Identity<'_>, options: &Options) -> Result<Self, String> {
-        let crypto = tls::server(identity.certificate, identity.private_key, identity.alpn)?;
+        let crypto = tls::server(identity.certificate, identity.private_key, identity.alpns)?;
         let token_key: Arc<dyn HandshakeTokenKey> = Arc::new(token_key()?);
         let (server, shut) = servers(&crypto, &token_key, options);
         Ok(Self {
             listening: Arc::new(endpoint(identity.reset_key)?),
-            client: tls::client(identity.alpn)?,
+            client: tls::client(identity.alpns)?,
+            alpns: identity.alpns.to_vec(),
             token_key,
             server,
             shut,
@@ -59,10 +62,9 @@ impl Configs {
         &mut self,
         certificate: &[u8],
         private_key: &[u8],
-        alpn: &[u8],
         options: &Options,
     ) -> Result<(), String> {
-        let crypto = tls::server(certificate, private_key, alpn)?;
+        let crypto = tls::server(certificate, private_key, &self.alpns)?;
         (self.server, self.shut) = servers(&crypto, &self.token_key, options);
         Ok(())
     }

@@ -15,6 +15,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+from msgspec import structs
+
 from barrel_p2p.auth.exchange import AuthConfig, Authenticated
 from barrel_p2p.auth.fingerprint import fingerprint
 from barrel_p2p.auth.pin_writer import PinWriter
@@ -29,11 +31,12 @@ from barrel_p2p.distribution.connect.establish import (
     Yielded,
     log,
 )
-from barrel_p2p.distribution.connect.handshake import Connected
+from barrel_p2p.distribution.connect.handshake import Connected, Framing, HandshakeConfig
 from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.errors import AuthError, BarrelError, NotConnected
 from barrel_p2p.net.byte_machine import Failed
 from barrel_p2p.net.connection import CloseReason
+from barrel_p2p.net.quic import FRAMED_ALPN
 from barrel_p2p.net.quic_connection import QuicConnection
 from barrel_p2p.support.clock import wall_ms
 from barrel_p2p.support.tasks import start_task
@@ -118,6 +121,10 @@ class _KeyExchange(Establishing):
         if self.connection.is_dialer:
             self._open(self.connection.open_bi, CONTROL_STREAM)
         super()._begin()
+
+    def _handshake_config(self) -> HandshakeConfig:
+        framing = Framing.LENGTH16 if self.connection.alpn == FRAMED_ALPN else Framing.RAW
+        return structs.replace(self._settings.handshake, framing=framing)
 
     def _error(self, event: Failed) -> BarrelError:
         """An error of the handshake also shows what the key exchange found out."""

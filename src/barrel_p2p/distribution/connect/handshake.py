@@ -19,9 +19,10 @@ Announcements pass only between nodes that both have the flag ``ANNOUNCES``. Eac
 cookie, so it costs no round trip, and is read only after that proof was checked.
 
 Over TCP each message is a frame with its length (``LENGTH16``, or ``LENGTH32`` within TLS).
-QUIC stream 0 has no frames (``RAW``): a message ends where its grammar says. There an Erlang dialer takes all bytes
-that it has buffered for one message, so two of our messages must not reach it at once. ``data_to_send`` therefore
-returns them separately, and ``pause`` is the time to wait between two.
+QUIC stream 0 has such frames under the ALPN ``erlang-dist-2``. Under ``erlang-dist`` it has none (``RAW``): a message
+ends where its grammar says. There an Erlang dialer takes all bytes that it has buffered for one message, so two of our
+messages must not reach it at once. ``data_to_send`` therefore returns them separately, and ``pause`` is the time to
+wait between two.
 
 The tables ``_MOVES`` of the two roles list the legal messages in each state. The acceptor's driver decides about the
 peer between ``PeerNamed`` and ``answer``. Each step has a deadline of 7 s, as in OTP.
@@ -55,7 +56,7 @@ StatusWord = Literal["ok", "ok_simultaneous", "nok", "not_allowed", "alive"]
 
 
 class Framing(Enum):
-    """Messages without a length (QUIC stream 0), or with ``len:16`` (TCP) or ``len:32`` (TLS) in front."""
+    """Messages without a length (``erlang-dist``), or with ``len:16`` (TCP, ``erlang-dist-2``) or ``len:32`` (TLS)."""
 
     RAW = 0
     LENGTH16 = 2
@@ -70,7 +71,7 @@ class HandshakeConfig(Struct, frozen=True):
         cookie: The shared secret, as in ``-setcookie``. Characters up to U+00FF.
         creation: 32 bits that tell this start of the node from earlier ones, 4 or more.
         flags: The flags that we offer (see ``distribution.flags``).
-        framing: ``Framing.RAW`` over QUIC, ``Framing.LENGTH16`` over TCP, ``Framing.LENGTH32`` over TLS.
+        framing: How the end of a message is found. Over QUIC, the ALPN of each connection decides.
         setup_time: Seconds for each step.
         announcement: What we understand. None: we announce nothing, and refuse no release.
         max_message: The option, which goes into the announcement.
