@@ -6,17 +6,16 @@ from random import Random
 
 import pytest
 
-from barrel_p2p import Atom, CallTimeout, Entity, GenServer, NotConnected, call, method
+from barrel_p2p import CallTimeout, Entity, GenServer, NotConnected, call, method
 from barrel_p2p.membership.heartbeats import PACKED
 from barrel_p2p.membership.node_leases import REMEMBER_MS
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.net.discovery.stated import Stated
 from barrel_p2p.overlay.service import Overlay
-from harness.internals import kernel_of, service_of
+from harness.internals import service_of
 from harness.logs import warnings_of
 from harness.samples import seeds
 from harness.stories import story
-
 
 
 def stated(host, name):
