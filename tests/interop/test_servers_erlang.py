@@ -427,20 +427,16 @@ async def test_a_python_server_is_one_of_many(node: Node, erlang: Erlang, epmd: 
 
 
 @pytest.mark.slow
-async def test_an_answer_without_a_form_is_a_crash_of_the_server(node: Node, erlang: Erlang) -> None:
-    ends: list[Any] = []
-
+async def test_an_answer_without_a_form_fails_only_its_call(node: Node, erlang: Erlang) -> None:
     class Odd(GenServer):
         async def handle_call(self, request: Any, from_: Any) -> Any:
-            return object()
+            return object() if request == "object" else float(request)
 
-        async def terminate(self, reason: Any) -> None:
-            ends.append(reason)
-
-    await Odd.start(name="odd")
-    answer = await erlang.ask(CAUGHT % f"gen_server:call({{odd, '{PY}'}}, object)")
-    assert answer.startswith('{exit,{{{exception,<<"EncodeError">>,'), answer
-    assert [end[0][:2] for end in ends] == [("exception", "EncodeError")]
+    pid = await Odd.start(name="odd")
+    for request in "object", "nan", "inf":
+        answer = await erlang.ask(f"gen_server:call({{odd, '{PY}'}}, {request}).")
+        assert answer.startswith("{error,") and f"{request} has no Erlang form" in answer, answer
+    assert is_alive(pid)
 
 
 @pytest.mark.slow

@@ -19,6 +19,7 @@ from enum import Enum, auto
 from functools import cached_property, partial
 from typing import Any, Final, Protocol
 
+from barrel_p2p._native import AnyFloats, EncodedMessage
 from barrel_p2p.auth.exchange import Authenticated
 from barrel_p2p.distribution.announcement import OURS, Feature, spoken_by
 from barrel_p2p.distribution.backpressure import NAME as MAILBOXES
@@ -89,6 +90,7 @@ class Channel:
         lacks: The features of this node that the peer doesn't understand.
         limits: How large a message to the peer may be.
         is_python: The peer is a node of this library, not an Erlang node.
+        takes_any_floats: Replies to the peer may have infinity and NaN.
         is_published: The peer is not a hidden node.
         proven: The result of the key exchange. None on a carrier without one.
         gate: Closed while the channel is busy.
@@ -126,6 +128,7 @@ class Channel:
         "sent_messages",
         "settled",
         "started_by",
+        "takes_any_floats",
     )
 
     def __init__(
@@ -147,6 +150,7 @@ class Channel:
         self.limits = limits_with(self.name, self.announcement, options.max_message)
         connection.limit_sends(*self.limits)
         self.is_python = bool(connected.flags & Flags.PYTHON)
+        self.takes_any_floats = self.understands(Feature.ANY_FLOATS)
         self.is_published = bool(connected.flags & Flags.PUBLISHED)
         self.connection = connection
         self.proven = proven
@@ -248,6 +252,11 @@ class Channel:
             self._backpressure.suspend_sender(sender, control, message)
         if (queued := self._record(sender, control, queued, message)) > self._busy_above:
             self._busy(sender, queued, control, message)
+
+    def as_reply(self, value: Any) -> Any:
+        """Mark a reply, a streamed item or the result of an rpc, if the peer takes infinity and NaN in it."""
+        # Twin in Rust: `as_reply` in rust/src/py/fast/calls.rs. Change both.
+        return AnyFloats(value) if self.takes_any_floats and type(value) is not EncodedMessage else value
 
     def pass_on(self) -> None:
         """Let the last calls and answers leave before the turn of the event loop is over.

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import OrderedDict, defaultdict
-from functools import partial
+from functools import cached_property, partial
 from inspect import getattr_static
 from itertools import chain, repeat
 from types import MemberDescriptorType
@@ -54,7 +54,16 @@ class Isolation:
         self._decode = codec.decode if builds_objects else partial(decode_without_objects, codec)
         self._builds_objects = builds_objects
         self._owner = owner
+        self._logger = logger
         self._once = OnceLog(logging.getLogger(logger))
+
+    @cached_property
+    def of_replies(self) -> Isolation:
+        """The same for replies and streamed items, which may have infinity and NaN."""
+        codec = self._codec.with_any_floats()
+        replies = Isolation(codec, self._owner, logger=self._logger, builds_objects=self._builds_objects)
+        replies._once = self._once
+        return replies
 
     def copy(self, value: Any) -> Any:
         """The value as another node would get it. One that can't be sent is returned itself, with one warning."""

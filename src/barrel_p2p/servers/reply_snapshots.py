@@ -95,14 +95,14 @@ def _snapshot_unusual(process: Process, from_: Any, result: Any) -> Any:
     if encoded is not None:
         return AnswerSnapshot(value, encoded)
     send = runtime.remote.encode_reply(process, from_, value)
-    return Reply(runtime.snapshot(value)) if send is None else MessageSnapshot(value, send)
+    return Reply(runtime.snapshot_reply(value)) if send is None else MessageSnapshot(value, send)
 
 
 def _snapshot(process: Process, reply: Any) -> Any:
     if reply is CALLER_LEFT or isinstance(reply, BaseExceptionGroup):  # ``copy_as`` can't allocate a group.
         return reply
     if not isinstance(reply, Refused):
-        return process.runtime.snapshot(reply)
+        return process.runtime.snapshot_reply(reply)
     if not is_term(reply.reason):  # A local caller gets it uncopied, so nobody would rebuild its objects.
         return reply
     return copy_as(type(reply), reply, process.runtime.snapshot)

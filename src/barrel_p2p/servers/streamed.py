@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from msgspec import Struct
 
-from barrel_p2p.errors import CallError, CallTimeout, EncodeError, MessageTooLarge, Refused
+from barrel_p2p.errors import CallError, CallTimeout, EncodeError, Refused
 from barrel_p2p.process.api import monitor, receive
 from barrel_p2p.process.backpressure.backlog import LARGE
 from barrel_p2p.process.backpressure.queues import Sender
@@ -30,7 +30,6 @@ from barrel_p2p.process.call import (
     GEN_CALL,
     address_text,
     gen_call,
-    isolated,
     known_server,
     node_of,
     not_run,
@@ -59,6 +58,8 @@ CANCELLED: Final = Atom("cancelled")
 
 #: Items that a generator may be ahead of its reader. That allows 160 items a second at a round trip of 100 ms.
 WINDOW: Final = 16
+
+ReportUnsent = Callable[[Any, EncodeError], bool]  # ``ServerLoop.report_unsent`` for one request
 
 
 class _End(Struct):
@@ -296,7 +297,11 @@ async def _relay(to: Any, request: Any, reader: Process | None, arrived: asyncio
 
 
 async def write_stream(
-    process: Process, relay: Pid, items: AsyncGenerator[Any, None], pace_caller: Callable[[Atom], None]
+    process: Process,
+    relay: Pid,
+    items: AsyncGenerator[Any, None],
+    pace_caller: Callable[[Atom], None],
+    report_unsent: ReportUnsent,
 ) -> Any:
     """Send the items to a relay, and return the reply to its call. The end of the relay cancels the current task."""
     runtime, task = process.runtime, asyncio.current_task()
@@ -326,7 +331,7 @@ async def write_stream(
                 receipt = None if count % (WINDOW // 2) else runtime.reference()
                 if receipt is not None:
                     runtime.aliases[receipt._etf] = receipts[receipt._etf] = runtime.loop.create_future()
-                _send(process, relay, (ITEM, isolated(process, item) if relay.node == runtime.name else item, receipt))
+                _send(process, relay, item, receipt, report_unsent)
                 if process.gates:
                     await _wait_for_channel(process, relay, pace_caller)
                 while len(receipts) >= 2:
@@ -371,10 +376,15 @@ async def _cancel(items: AsyncGenerator[Any, None]) -> None:
         raise RuntimeError("the generator of a stream keeps swallowing its cancellation: let CancelledError pass")
 
 
-def _send(process: Process, relay: Pid, message: Any) -> None:
+def _send(process: Process, relay: Pid, item: Any, receipt: Reference | None, report_unsent: ReportUnsent) -> None:
+    runtime = process.runtime
+    if relay.node == runtime.name:
+        sent = item if process.isolation is None else process.isolation.of_replies.copy(item)
+    else:
+        sent = item if runtime.remote is None else runtime.remote.as_item(relay.node, item)
     try:
-        process.runtime.send_here(process, relay, message)
-    except MessageTooLarge as error:  # a reader with a low limit must not end the server
-        raise Refused(f"the stream is cut, because an item was not sent: {error.in_content()}") from None
+        runtime.send_here(process, relay, (ITEM, sent, receipt))
     except EncodeError as error:
-        raise error.in_content() from None
+        if report_unsent(item, error.in_content()):
+            raise error.in_content() from None
+        raise Refused(f"the stream is cut, because an item was not sent: {error.in_content()}") from None

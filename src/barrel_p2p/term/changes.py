@@ -67,6 +67,6 @@ def has_term(value: Any) -> bool:
 
 def _canonical(value: Any) -> bytes | None:
     try:
-        return tolerance.unchecked(Codec(max_depth=1024).canonical, value)
+        return tolerance.unchecked(Codec(max_depth=1024).with_any_floats().canonical, value)
     except EncodeError:
         return None

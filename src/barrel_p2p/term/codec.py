@@ -20,8 +20,8 @@ MAX_DEPTH: Final = 512  # levels of a message that every release accepts
 _codec: Final = Codec()  # for the functions of this module; each node has a codec of its own
 _key_codec: Final = partial(Codec, exact_empty_str=True, max_depth=1024, max_bytes=(1 << 32) - 1)  # for any peer's key
 
-maps.exact_key = partial(_key_codec().canonical, texts=True)
-maps.exact_key_with_nil = partial(_key_codec(none_atom="nil").canonical, texts=True)
+maps.exact_key = partial(_key_codec().with_any_floats().canonical, texts=True)
+maps.exact_key_with_nil = partial(_key_codec(none_atom="nil").with_any_floats().canonical, texts=True)
 
 # These two methods are about Python's classes, so they are written in Python.
 Codec.encode_stored = stored.encode  # type: ignore[method-assign, assignment]

@@ -43,6 +43,8 @@ def _pairs_of_parts(one: Any, other: Any) -> list[tuple[Any, Any]] | None:
 
 def _is_rounded_leaf(one: Any, other: Any, ulps: int) -> bool:
     if isinstance(one, float) and isinstance(other, float):
+        if math.isnan(one):
+            return math.isnan(other)
         return one == other or abs(one - other) <= ulps * math.ulp(min(abs(one), abs(other)))
     if type(one) is type(other) is getattr(sys.modules.get("numpy"), "ndarray", None):
         return _is_rounded_array(one, other, ulps)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from barrel_p2p import CallError, GenServer, Refused, method
+from barrel_p2p import GenServer, Refused, method
 from barrel_p2p.testing import LocalCluster
 from harness.process.placements import OTHER_NODE, SAME_NODE
 
@@ -39,7 +39,7 @@ async def test_an_item_that_is_not_sent_is_an_error() -> None:
             await anext(source.blocks(2 << 20))
         reading = source.blocks(500_000, None)
         assert len(await anext(reading)) == 500_000
-        with pytest.raises(CallError, match="EncodeError"):
+        with pytest.raises(Refused, match="object has no Erlang form"):
             await anext(reading)
 
 

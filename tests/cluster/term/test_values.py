@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime as dt
 import enum
 import uuid
+from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any
@@ -18,16 +19,19 @@ from barrel_p2p import (
     EncodeError,
     GenServer,
     NativeRecord,
+    NodeDown,
     Refused,
     Supervisor,
     call,
     cast,
     is_alive,
+    method,
     send_request,
     sendable,
     spawn,
     whereis,
 )
+from barrel_p2p._native import AnyFloats
 from harness.cluster import Cluster
 from harness.internals import runtime_of
 from harness.process.processes import idle
@@ -104,8 +108,45 @@ async def test_values_refusals_and_errors_between_two_nodes(cluster: Cluster) ->
                 await sent
     with pytest.raises(EncodeError, match=r"^at \[0\]\['when'\]\[0\]: complex"):
         await alice.rpc(bob.name, "shop", "refuse", [unsendable])
-    with pytest.raises(Exception, match=r"EncodeError: at \['number'\]: complex has no Erlang form"):
+    with pytest.raises(Refused, match=r"was not sent: at \['number'\]: complex has no Erlang form"):
         await call(echo, ("complex", 1), node=alice)
+
+
+class Parser(GenServer):
+    @method
+    async def plain(self, texts: list[str]) -> list[float]:
+        return parse(texts)
+
+    @method(concurrent=True)
+    async def beside(self, texts: list[str]) -> list[float]:
+        return parse(texts)
+
+    @method
+    async def items(self, texts: list[str]) -> AsyncIterator[list[float]]:
+        yield parse(texts)
+
+
+def parse(texts: list[str]) -> list[float]:
+    return list(map(float, texts))
+
+
+@pytest.mark.slow
+@pytest.mark.slow_path
+@pytest.mark.usefixtures("carrier")
+async def test_only_replies_have_infinity_and_nan(cluster: Cluster) -> None:
+    alice, bob = await cluster.node("alice"), await cluster.node("bob")
+    pid = await Parser.start(node=bob)
+    parser = Parser.at(pid, alice, timeout=60)
+    bob.export(parse, module="shop")
+    for length in 1, 100_000:  # A long message is decoded in a thread.
+        texts = ["0.5"] * length + ["nan", "inf", "-inf"]
+        replies = [await parser.plain(texts), await parser.beside(texts), *[item async for item in parser.items(texts)]]
+        replies.append(await alice.rpc(bob.name, "shop", "parse", [texts], timeout=60))
+        assert [list(map(str, reply)) for reply in replies] == [texts] * 4
+    with pytest.raises(EncodeError, match="float nan"):
+        await call(pid, float("nan"), node=alice)
+    with pytest.raises(NodeDown):  # The receiver checks that too.
+        await call(pid, AnyFloats(float("nan")), 60, node=alice)
 
 
 async def test_values_in_maps_in_services_and_on_disk(cluster: Cluster) -> None:

@@ -7,6 +7,7 @@ use super::records::{
 use super::references::ReferenceMaker;
 use super::slots::{call, call_method, constant, Any};
 use super::{attempt, require, Fast, Miss};
+use crate::py::term::{AnyFloats, EncodedMessage};
 use crate::py::waiter::Waiter;
 use pyo3::intern;
 use pyo3::prelude::*;
@@ -161,7 +162,7 @@ pub fn answer<'py>(server: Any<'py>, reference: Any<'py>, reply: &Any<'py>) -> P
         require(monitor.until_answer().is_true() && monitor.target().is(&server))?;
         let channel = runtime.channel_to(&node)?;
         let control = (op::ANSWER, &*reference).into_pyobject(py)?;
-        let sent = channel.send(&server, &control, reply);
+        let sent = channel.send(&server, &control, &channel.as_reply(reply)?);
         if let Err(Miss::Raised(error)) = &sent {
             require(!error.is_instance(py, constant!(py, "barrel_p2p.errors:EncodeError")))?;
         }
@@ -189,7 +190,8 @@ pub fn encode_answer<'py>(
         let peer = Peer::of(runtime.peers().item(&node)?)?;
         let monitor = Monitor::of(peer.watched().item(&reference._etf().get())?)?;
         require(monitor.until_answer().is_true())?;
-        runtime.channel_to(&node)?.encode_ahead(reply)
+        let channel = runtime.channel_to(&node)?;
+        channel.encode_ahead(&channel.as_reply(reply)?)
     })
 }
 
@@ -268,7 +270,16 @@ impl<'py> Monitor<'py> {
     }
 }
 
-impl Channel<'_> {
+impl<'py> Channel<'py> {
+    /// `Channel.as_reply`.
+    fn as_reply(&self, reply: &Any<'py>) -> Fast<Any<'py>> {
+        if !self.takes_any_floats().is_true() || reply.is_exact_instance_of::<EncodedMessage>() {
+            return Ok(reply.clone());
+        }
+        let value = reply.clone().unbind();
+        Ok(Bound::new(self.py(), AnyFloats { value })?.into_any())
+    }
+
     /// `Channel.pass_on`.
     fn pass_on(&self) -> Fast<()> {
         let py = self.py();

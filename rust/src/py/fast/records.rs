@@ -27,7 +27,7 @@ record!(Deadlines in "process.deadlines": _queues);
 
 record!(Channel in "distribution.channel":
     _high_water, before_send, calls, connection, is_admin, is_python, name, passing, received_messages, receiver,
-    sent_messages, settled);
+    sent_messages, settled, takes_any_floats);
 record!(SignalsIn in "distribution.remote.signals_in": _receivers, _runtime);
 record!(SignalsOut in "distribution.remote.signals_out": _channels, _propagation);
 record!(Propagation in "distribution.remote.trace_token": headers);

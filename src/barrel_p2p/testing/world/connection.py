@@ -269,7 +269,7 @@ class SimulatedConnection(Connection):
     def _decode(self, codec: Codec, data: bytes) -> None:
         try:
             control, end = codec.decode_prefix(data)
-            message = NO_MESSAGE if end == len(data) else codec.decode_payload(data[end:])
+            message = NO_MESSAGE if end == len(data) else codec.decode_payload(data[end:], control)
         except DecodeError as error:
             self.broke_rule(str(error))
         else:
