@@ -1,7 +1,7 @@
 """The rows of ``failover`` for a caller that has a long call open to each of many nodes, on loopback.
 
 The cost is the caller's CPU time with those calls, less that with the same connections and no calls. One node then
-freezes, and the benchmark takes the time until its idempotent call is answered by another. Most nodes share a few OS
+freezes, and the benchmark takes the time until its hedged call is answered by another. Most nodes share a few OS
 processes. They are clients of the caller with long leases, so that their own upkeep leaves the machine idle.
 """
 
@@ -35,7 +35,7 @@ class Waiter(GenServer):
     async def init(self, group: str) -> None:
         self.group = group
 
-    @method(concurrent=True, cancellable=True, idempotent=True)
+    @method(concurrent=True, cancellable=True, hedged=True)
     async def wait_in(self, group: str) -> None:
         """It answers at once if its node is in another group."""
         if group == self.group:

@@ -6,6 +6,6 @@ EMBEDDINGS = via("pool", "embeddings")
 
 
 class Embedder(GenServer):
-    @method(idempotent=True)  # If its worker is killed, a call goes to another one.
+    @method(hedged=True)  # If its worker is killed or frozen, a call goes to another one.
     async def embed(self, text: str) -> list[float]:
         raise NotImplementedError

@@ -58,8 +58,8 @@ class Model(GenServer):
 async def generate(node: Node, tenant: str, model: str, prompt: str):
     route = (await node.maps.aopen("routes"))[model]
     where, prefer = {"model": model, "version": route["stable"]}, {"zone": node.options.zone}
-    if "canary" in route and random.random() < route.get("share", 0):  # Others stand in for a silent or busy canary.
-        where, prefer = {"model": model}, {"version": route["canary"]}
+    if "canary" in route and random.random() < route.get("share", 0):  # The stable version stands in for it.
+        where["version"], prefer = {route["stable"], route["canary"]}, {"version": route["canary"]}
     return Model.at(via("pool", "models", where=where, prefer=prefer), node, timeout=30).generate(tenant, prompt)
 
 

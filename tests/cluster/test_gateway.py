@@ -391,8 +391,8 @@ class Versioned(GenServer):
 @story
 async def test_the_stable_version_stands_in_for_a_frozen_canary(world) -> None:
     generate = runpy.run_path(str(EXAMPLE / "worker.py"))["generate"]
-    front, stable, canary = await world.cluster(3)
-    for host, version in (stable, 1), (canary, 2):
+    front, retired, stable, canary = await world.cluster(4)
+    for host, version in (retired, 0), (stable, 1), (canary, 2):
         await host.run(Versioned.start, version, name=via("pool", "models", meta={"model": "echo", "version": version}))
     await asyncio.sleep(1)
 
@@ -407,7 +407,7 @@ async def test_the_stable_version_stands_in_for_a_frozen_canary(world) -> None:
     canary.freeze(60)
     lost = front.run(version_for, to_canary)
     await asyncio.sleep(1)
-    assert await front.run(version_for, to_canary) == 1
+    assert {await front.run(version_for, to_canary) for _ in range(20)} == {1}
     lost.cancel()
 
 

@@ -34,7 +34,19 @@ def test_each_release_calls_the_instances_of_both(programs):
     assert not [line for program in programs for line in program.complaints() if line.startswith("ERROR")]
 
 
-def test_an_idempotent_call_leaves_a_frozen_old_instance(programs):
+def test_a_set_finds_an_old_instance(programs):
+    _, new = programs
+    assert new.ask("ask_any", ["old", "other"]) == [OLD]
+
+
+def test_an_old_caller_gets_an_error_in_place_of_nan(programs):
+    old, new = programs
+    assert new.ask("loss", "new") == "nan"
+    assert "float nan has no Erlang form" in old.ask("loss", "new")
+    assert old.ask("ask", 1, 0, {"where": {"zone": "new"}}) == [NEW]
+
+
+def test_a_hedged_call_leaves_a_frozen_old_instance(programs):
     old, new = programs
     old.signal(signal.SIGSTOP)
     assert new.ask("ask", 1, 0, {"prefer": {"zone": "old"}}) == [NEW]

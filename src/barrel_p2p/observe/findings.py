@@ -33,7 +33,7 @@ from barrel_p2p.term.types import Atom
 
 MAX_PROBLEMS: Final = 40  # in a snapshot, which must fit into the smallest ``max_message``
 MAX_METERS: Final = 50  # services in a snapshot: those with the most calls
-MAX_META: Final = 80  # characters of an instance's metadata
+MAX_META: Final = 255  # characters of an instance's metadata. A crawl accepts no longer text.
 MAX_KEY: Final = 80  # characters
 MAX_DETAIL: Final = 200
 OVER: Final = "no longer retried: "  # It has succeeded since, or has given up.

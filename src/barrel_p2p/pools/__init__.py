@@ -2,10 +2,11 @@
 
 calls            makes the calls of this node
 retries          decides whether a request goes to another instance
-second_attempts  retries an idempotent call beside its first attempt
+second_attempts  retries a hedged call beside its first attempt
 search           looks for an instance that this node doesn't know yet
 directory        follows the instances, and probes those that are suspect
 picker           chooses the instance for a call
+refusals         keeps calls away from an instance that refuses them all
 index            finds the instances with certain metadata
 occupancy        tells at which instances a call would wait
 open_calls       asks instances about slow calls, and moves those that wait

@@ -35,7 +35,7 @@ def no_instance(name: Any, registry: RegistryService, call: Any) -> NoProc:
 
 def no_match(to: ServerName, instances: Collection[Instance], call: Any) -> NoProc:
     """List the values that exist for the keys of ``where``. An instance without those keys shows all its metadata."""
-    asked = {key for key, _ in to._where}
+    asked = set() if to._labels is None else set(map(term_key, to._labels.given.get("where", ())))
     examples: dict[object, Instance] = {}
     for instance in islice(instances, MAX_INSTANCES):
         values = frozenset(item for item in instance.items if item[0] in asked)

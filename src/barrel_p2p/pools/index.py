@@ -1,7 +1,7 @@
 """Finds the best instance among those with certain metadata.
 
 A set of instances is an integer in which each instance has one bit, as in the bitmap index of a database. The index
-has such a set for each item of metadata, and for each rank. A query is an intersection of these sets. So it leaves
+has such a set for each item of metadata, and for each rank. A query unites and intersects these sets. So it leaves
 nothing behind, whatever it asks for, and it takes no step for each instance.
 """
 
@@ -12,7 +12,7 @@ from math import inf
 from typing import Final, TypeVar
 
 from barrel_p2p.pools.instance import Instance
-from barrel_p2p.process.labels import Item, Items
+from barrel_p2p.process.labels import Condition, Item
 
 Key = TypeVar("Key", bound=Hashable)
 
@@ -78,10 +78,13 @@ class Index:
         self._by_rank.exclude(old, instance.bit)
         self._by_rank.include(instance.rank, instance.bit)
 
-    def having(self, items: Items) -> int:
+    def having(self, condition: Condition) -> int:
         found = self._all
-        for item in items:
-            found &= self._by_item.get(item, 0)
+        for alternatives in condition:
+            with_any = 0
+            for item in alternatives:
+                with_any |= self._by_item.get(item, 0)
+            found &= with_any
         return found
 
     def members(self, among: int) -> Iterator[Instance]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from barrel_p2p.process.labels import Items, Meta, items_of
+from barrel_p2p.process.labels import Condition, Items, Meta, items_of, meets
 from barrel_p2p.term.types import Pid
 
 
@@ -18,13 +18,16 @@ class Instance:
         "failures",
         "has_lease",
         "is_removed",
+        "is_resting",
         "limits",
         "meta",
         "node",
+        "open_before_row",
         "penalty",
         "pid",
         "position",
         "rank",
+        "refusals",
     )
 
     def __init__(self, pid: Pid, meta: Meta) -> None:
@@ -32,8 +35,11 @@ class Instance:
         self.node: Final = pid.node
         self.penalty = 0
         self.failures = 0
+        self.refusals = 0  # in a row. ``refusals.py`` explains these three.
+        self.open_before_row = 0
+        self.is_resting = False
         self.has_lease = True
-        self.rank = 0  # its open calls and failures, plus its penalty and ``LEASE_EXPIRED``
+        self.rank = 0  # its open calls and failures, plus its penalty, ``RESTING`` and ``LEASE_EXPIRED``
         self.position = 0  # in the list of its rank
         self.is_removed = False
         self.meta = meta
@@ -51,9 +57,9 @@ class Instance:
         self.meta = meta
         self._items = None
 
-    def may_take(self, where: Items) -> bool:
-        """Whether it is in its pool, and has these items."""
-        return not self.is_removed and (not where or where <= self.items)
+    def may_take(self, where: Condition) -> bool:
+        """Whether it is in its pool, and meets the condition."""
+        return not self.is_removed and (not where or meets(self.items, where))
 
     @property
     def is_suspect(self) -> bool:
@@ -61,4 +67,4 @@ class Instance:
 
     @property
     def is_healthy(self) -> bool:
-        return self.has_lease and not (self.penalty or self.failures or self.is_removed)
+        return self.has_lease and not (self.penalty or self.failures or self.is_resting or self.is_removed)

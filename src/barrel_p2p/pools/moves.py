@@ -20,7 +20,7 @@ from msgspec import Struct
 
 from barrel_p2p.pools.instance import Instance
 from barrel_p2p.pools.picker import Picker
-from barrel_p2p.process.labels import NO_ITEMS, Items
+from barrel_p2p.process.labels import NO_CONDITION, Condition
 from barrel_p2p.support.tables import add_count, remove_inner
 from barrel_p2p.term.types import Reference
 
@@ -30,13 +30,13 @@ WANTS_PER_CALL: Final = 8  # At 80 % load, one of eight instances is free five t
 class Criteria(Struct, frozen=True):
     """The metadata that a call's instance must have, and that it should have. ``prefer`` includes ``where``."""
 
-    where: Items = NO_ITEMS
-    prefer: Items = NO_ITEMS
+    where: Condition = NO_CONDITION
+    prefer: Condition = NO_CONDITION
 
 
 ANY_INSTANCE: Final = Criteria()
 
-_Queue = tuple[Instance, Items]  # The calls that wait at one instance, and have the same ``where``.
+_Queue = tuple[Instance, Condition]  # The calls that wait at one instance, and have the same ``where``.
 
 
 class _Waiting(Struct, frozen=True):
@@ -65,7 +65,7 @@ class Moves:
         self._rng = rng
         self._waiting: dict[_Queue, OrderedDict[Reference, _Waiting]] = {}  # none is empty
         self._sources: dict[Instance, int] = {}  # the numbers of the calls that wait there
-        self._demand: dict[Items, int] = {}  # the numbers of the waiting calls that need or prefer these items
+        self._demand: dict[Condition, int] = {}  # the numbers of the waiting calls that need or prefer each
         self._moving: dict[Reference, Move] = {}
         self.wanted: Final[dict[Instance, None]] = {}
 
@@ -134,16 +134,16 @@ class Moves:
         for instance in dropped:
             del self.wanted[instance]
         added = []
-        for items, calls in self._demand.items():  # Otherwise the many instances of one version would crowd out a few.
-            if self._picker.has_any(items):
-                added += self._want_more(items, calls, can_tell)
+        for condition, calls in self._demand.items():  # Otherwise one version's many instances would crowd out a few.
+            if self._picker.has_any(condition):
+                added += self._want_more(condition, calls, can_tell)
         return added, dropped
 
-    def _want_more(self, items: Items, calls: int, can_tell: Callable[[Instance], bool]) -> list[Instance]:
-        missing = WANTS_PER_CALL * calls - sum(each.may_take(items) for each in self.wanted)
+    def _want_more(self, condition: Condition, calls: int, can_tell: Callable[[Instance], bool]) -> list[Instance]:
+        missing = WANTS_PER_CALL * calls - sum(each.may_take(condition) for each in self.wanted)
         if missing <= 0:
             return []
-        others = (each for each in self._picker.having(items) if each not in self.wanted)
+        others = (each for each in self._picker.having(condition) if each not in self.wanted)
         candidates = [each for each in others if self._is_useful(each) and can_tell(each)]
         added = nsmallest(missing, candidates, key=lambda each: each.rank + self._rng.random())
         self.wanted.update(dict.fromkeys(added))

@@ -72,7 +72,7 @@ class Occupancy:
             permit.index.full.exclude(permit.method, instance.bit)
 
     def _ask(self, instance: Instance) -> None:
-        if self._asked.get(instance.pid) is not instance and self._wire.tells_limits(instance.node):
+        if self._asked.get(instance.pid) is not instance and self._wire.reaches(instance.node):
             self._asked[instance.pid] = instance
             self._wire.send(instance.node, ASK_LIMITS, instance.pid, [])
 

@@ -13,7 +13,7 @@ import logging
 from collections.abc import Callable, Hashable
 from contextvars import Context
 from enum import Enum, auto
-from typing import Any
+from typing import Any, Final
 
 from msgspec import Struct, field
 
@@ -23,19 +23,22 @@ from barrel_p2p.maps.service import MapsService
 from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.process.current import caller_in
 from barrel_p2p.process.isolation import Isolation
-from barrel_p2p.process.labels import NO_ITEMS, Items, Meta, items_of
+from barrel_p2p.process.labels import NO_ITEMS, Condition, Items, Meta, items_of, meets
 from barrel_p2p.process.process import RUNNING
 from barrel_p2p.process.reasons import reason_of
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.registry.reservations import Reservations
 from barrel_p2p.registry.service import RegistryService, name_key
 from barrel_p2p.registry.state import Service
+from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.shown import shown
 from barrel_p2p.support.tasks import Tasks
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Pid
 
 log = logging.getLogger("barrel_p2p.registry")
+
+MAX_OFFERED: Final = 10_000  # names that a node remembers. A program may start a pool for each job.
 
 
 class _Stage(Enum):
@@ -50,6 +53,7 @@ class _Reservation(Struct):
     name: Any  # of its pool
     pid: Pid
     monitor: Monitor
+    holds_readiness: bool
     services: dict[Hashable, Service] = field(default_factory=dict)  # by the keys of all its names
     stage: _Stage = _Stage.IN_INIT
     offering: asyncio.Task[None] | None = None
@@ -58,7 +62,8 @@ class _Reservation(Struct):
 class Offers(Reservations):
     """Offers the pooled servers of this node to other nodes.
 
-    The node isn't ready while it has reservations. So a rolling update waits for its servers.
+    The node isn't ready while it has a reservation for a name that it has never offered. So a rolling update waits for
+    its servers. A restart doesn't count, because the outage of a shared database would take all nodes away at once.
 
     Attributes:
         on_unready: Functions that are called after each new reservation.
@@ -82,6 +87,7 @@ class Offers(Reservations):
         self._reserved: dict[Hashable, _Reservation] = {}  # by the keys of all their names
         self._start_items: dict[Pid, Items] = {}  # of the servers that started with metadata, until they end
         self._retired: dict[Hashable, Pid] = {}
+        self._offered: dict[Hashable, None] = {}  # A key stays until ``MAX_OFFERED`` others have followed.
         self._changed = asyncio.Event()
         self._tasks = Tasks(context.runtime.loop)
         self.on_unready: list[Callable[[], None]] = []
@@ -112,7 +118,7 @@ class Offers(Reservations):
         self._isolate(name, pid)
         self._registry.meters.track(name, "pool")
         monitor = self._runtime.watch(pid, lambda _: self._release(pid))
-        self._reservations[pid] = _Reservation(name, pid, monitor)
+        self._reservations[pid] = _Reservation(name, pid, monitor, holds_readiness=name_key(name) not in self._offered)
         self._add(service)
         if meta:
             self._start_items[pid] = items_of(meta)
@@ -137,21 +143,21 @@ class Offers(Reservations):
             self._hold(reservation)
         reservation.offering = self._tasks.start(self._offer_later(reservation), Context())
 
-    def is_waiting(self, name: Any, where: Items) -> bool:
-        """Whether a server with that name and these items has started, and waits for its node."""
+    def is_waiting(self, name: Any, where: Condition) -> bool:
+        """Whether a server with that name and such metadata has started, and waits for its node."""
         return self._at_stage(_Stage.WAITING, name, where) is not None
 
-    def held_instance(self, name: Any, where: Items) -> Service | None:
+    def held_instance(self, name: Any, where: Condition) -> Service | None:
         """The server that takes the requests of this node only."""
         return self._at_stage(_Stage.HELD, name, where)
 
-    def _at_stage(self, stage: _Stage, name: Any, where: Items) -> Service | None:
+    def _at_stage(self, stage: _Stage, name: Any, where: Condition) -> Service | None:
         key = name_key(name)
         reservation = self._reserved.get(key)
         if reservation is None or reservation.stage is not stage:
             return None
         service = reservation.services[key]
-        return service if not where or where <= items_of(service.meta) else None
+        return service if not where or meets(items_of(service.meta), where) else None
 
     def withdraw(self, name: Any) -> None:
         reservation = self._reserved.get(name_key(name))
@@ -168,7 +174,7 @@ class Offers(Reservations):
         self._retired[key] = pid
         self._runtime.watch(pid, lambda _: self._forget(key, pid))
 
-    async def wait_for(self, name: Any, where: Items, timeout: float | None) -> None:
+    async def wait_for(self, name: Any, where: Condition, timeout: float | None) -> None:
         await wait_until(lambda: not self.is_waiting(name, where), self._changed, timeout)
 
     def is_called_from_init(self) -> bool:
@@ -180,11 +186,14 @@ class Offers(Reservations):
         return reservation is not None and reservation.stage is _Stage.IN_INIT
 
     def are_complete(self) -> bool:
-        return not self._reservations
+        return not self._holding_readiness()
+
+    def _holding_readiness(self) -> list[_Reservation]:
+        return [each for each in list(self._reservations.values()) if each.holds_readiness]  # Any thread may ask.
 
     def unready_reasons(self) -> list[str]:
         reasons = []
-        for reservation in self._reservations.values():
+        for reservation in self._holding_readiness():
             server = f"its server for the pool {shown(reservation.name, 80)}"
             if reservation.stage is _Stage.IN_INIT:
                 reasons.append(f"the init of {server} has not returned")
@@ -274,6 +283,7 @@ class Offers(Reservations):
         if not self._registry.has_withdrawn:  # A stopping node must not attract calls again.
             for service in reservation.services.values():
                 self._registry.register(service.name, service.pid, service.meta)
+                put_newest(self._offered, name_key(service.name), None, MAX_OFFERED)
 
     def _forget_start(self, pid: Pid) -> None:
         self._start_items.pop(pid, None)

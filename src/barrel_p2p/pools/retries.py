@@ -7,7 +7,7 @@ from msgspec import Struct
 from barrel_p2p.errors import CallError, CallTimeout, Overloaded, Refused
 from barrel_p2p.pools.instance import Instance
 from barrel_p2p.process.call import Failure, NamedCall, unreached
-from barrel_p2p.process.call_advice import LONGER_TIMEOUT, crash_text
+from barrel_p2p.process.call_advice import IN_A_POOL, LONGER_TIMEOUT, crash_text
 from barrel_p2p.process.deadlines import EXPIRED
 from barrel_p2p.process.reasons import NOCONNECTION, TIMEOUT
 from barrel_p2p.process.signals import Down
@@ -79,5 +79,6 @@ def _error(call: NamedCall, failure: Failure, node: Atom) -> CallError:
         return timed_out(call, node)
     error = call.error(failure)
     if type(error) is CallError:
-        return CallError(error.reason, f"{call.to!r} failed on {node}: {crash_text(error.reason)}", call=error.call)
+        text = f"{call.to!r} failed on {node}: {crash_text(error.reason, IN_A_POOL)}"
+        return CallError(error.reason, text, call=error.call)
     return error

@@ -1,8 +1,11 @@
-"""Hedged requests: an idempotent call whose node has fallen silent is sent once more, to another instance.
+"""The call of a hedged method whose node has fallen silent is sent once more, to another instance.
 
 The first attempt stays open, and the first answer counts. So a node that has only paused costs a further execution, but
 neither time nor a failure. These are the hedged requests of Dean and Barroso ("The Tail at Scale", 2013), with silence
 as their trigger.
+
+The attempt that loses may still run after the caller's next call. So a method that is only idempotent isn't hedged: its
+late write would undo a later one.
 """
 
 from __future__ import annotations
@@ -87,7 +90,7 @@ class SecondAttempts:
 
     def _begin(self, call: NamedCall, second: SecondAttempt) -> None:
         """Without a responsive instance, the call keeps its retry."""
-        target = second.picker.choose(call.to._labels, second.missed, call.request)
+        target = second.picker.choose_after_loss(second.first.node, call.to._labels, second.missed, call.request)
         if target is None or target.rank >= SILENT or self._open_calls.silence.misses_pings(target.node):
             return
         loss = second.loss

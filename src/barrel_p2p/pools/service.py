@@ -21,7 +21,7 @@ from barrel_p2p.pools.open_calls import OpenCalls
 from barrel_p2p.pools.serving import Serving
 from barrel_p2p.pools.wire import Wire
 from barrel_p2p.process.call import NamedCall, is_cast, isolated
-from barrel_p2p.process.labels import NO_ITEMS, Labels, Meta, items_of
+from barrel_p2p.process.labels import NO_CONDITION, Labels, Meta, exactly, items_of
 from barrel_p2p.process.names import Resolver, ServerName, via
 from barrel_p2p.process.process import Process
 from barrel_p2p.process.reasons import NOPROC
@@ -88,7 +88,7 @@ class PoolsService(NodeService, Resolver):
         pid = self._calls.pick(name, labels)
         if pid is not None:
             return pid
-        held = self.offers.held_instance(name, NO_ITEMS if labels is None else labels.where)
+        held = self.offers.held_instance(name, NO_CONDITION if labels is None else labels.where)
         return None if held is None else held.pid
 
     def known_pid(self, name: Any) -> Pid | None:
@@ -192,7 +192,7 @@ class _ForStart(_ForLabels):
         """The server that has started under the address on this node, or else any with that metadata."""
         meta = self._to._start_meta()
         own = self._pools.offers.started_with(name, items_of(meta))
-        return own or self._pools.whereis_name(name, via(POOL, name, where=meta)._labels)
+        return own or self._pools.whereis_name(name, Labels({"where": meta}, where=exactly(meta)))
 
     def _misuse(self) -> TypeError:
         return TypeError(f"{self._to!r} is the address for a start. A caller chooses instances by where= or prefer=")

@@ -136,14 +136,18 @@ class Silence:
         return self._hearing
 
     def _witnesses(self, accused: Atom) -> list[Connection]:
-        """A node of this machine proves nothing about the way to another machine."""
-        here = host_of(self._context.name)
-        is_remote = host_of(accused) != here
+        """A node of this machine proves nothing about the way to another machine.
+
+        The nodes beside the accused come last. If their machine hangs, this node would seem to be cut off.
+        """
+        here, there = host_of(self._context.name), host_of(accused)
+        is_remote = there != here
         channels = self._context.channels
         nodes = [node for node in channels if node != accused and not (is_remote and host_of(node) == here)]
 
-        def doubt(node: Atom) -> tuple[bool, float]:
-            return self.misses_pings(node) or not self._peers[node].is_responsive, self._context.rng.random()
+        def doubt(node: Atom) -> tuple[bool, bool, float]:
+            is_unresponsive = self.misses_pings(node) or not self._peers[node].is_responsive
+            return is_unresponsive, host_of(node) == there, self._context.rng.random()
 
         return [channels[node].connection for node in nsmallest(WITNESSES, nodes, key=doubt)]
 

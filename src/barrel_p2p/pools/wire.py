@@ -65,10 +65,6 @@ class Wire:
         channel = self._context.find_channel(node)
         return node == self._context.name or (channel is not None and channel.is_python)
 
-    def tells_limits(self, node: Atom) -> bool:
-        channel = self._context.find_channel(node)
-        return node == self._context.name or (channel is not None and channel.understands(Feature.POOL_LIMITS))
-
     def send(self, node: Atom, what: Atom, instance: Pid, body: object) -> None:
         if node == self._context.name:
             self._context.call_soon(self._deliver, node, (what, instance, body))

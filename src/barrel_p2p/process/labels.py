@@ -16,7 +16,11 @@ Meta = Mapping[Any, Any]
 Item = tuple[Hashable, Hashable]
 Items = frozenset[Item]
 
+#: What ``where`` or ``prefer`` asks for. Metadata must have one item of each of these sets.
+Condition = frozenset[Items]
+
 NO_ITEMS: Items = frozenset()
+NO_CONDITION: Condition = frozenset()
 
 
 class Labels(Struct, frozen=True):
@@ -24,14 +28,14 @@ class Labels(Struct, frozen=True):
 
     Attributes:
         given: The arguments as they were written, by their names.
-        where: The items that an instance must have.
-        prefer: The items that it should have.
+        where: The condition that an instance must meet.
+        prefer: The condition that it should meet.
         limits: How many calls of each concurrent method an instance runs at once, by the class of the caller's handle.
     """
 
     given: dict[str, Meta]
-    where: Items = NO_ITEMS
-    prefer: Items = NO_ITEMS
+    where: Condition = NO_CONDITION
+    prefer: Condition = NO_CONDITION
     limits: Mapping[str, int] = {}
 
     @property
@@ -45,7 +49,7 @@ class Labels(Struct, frozen=True):
 def labels_of(registry: Any, **arguments: Meta | None) -> Labels:
     """Check the keyword arguments of ``via``. The program may change its mappings afterwards."""
     given: dict[str, Meta] = {}
-    items: dict[str, Items] = {}
+    conditions: dict[str, Condition] = {}
     for word, mapping in arguments.items():
         if mapping is None:
             continue
@@ -53,11 +57,28 @@ def labels_of(registry: Any, **arguments: Meta | None) -> Labels:
             raise TypeError(f'{word}= works only in via("pool", name)')
         if not isinstance(mapping, Mapping):
             raise TypeError(f'{word}= takes a mapping, such as {{"version": "2"}}, not {shown(mapping, 100)}')
-        given[word] = dict(mapping)
-        items[word] = frozenset(map(_item, mapping.items()))
+        given[word] = {key: set(value) if type(value) is set else value for key, value in mapping.items()}
+        conditions[word] = exactly(mapping) if word == "meta" else condition_of(mapping)
     if "meta" in given and len(given) > 1:
         raise TypeError("meta= is for the start of a server, and where= and prefer= are for its callers")
-    return Labels(given, items.get("where", NO_ITEMS), items.get("prefer", NO_ITEMS))
+    return Labels(given, conditions.get("where", NO_CONDITION), conditions.get("prefer", NO_CONDITION))
+
+
+def condition_of(mapping: Meta) -> Condition:
+    """A set as a value stands for any of its items. Raises EncodeError for a key or a value without a term."""
+    return frozenset(
+        frozenset(_item((key, each)) for each in (value if isinstance(value, (set, frozenset)) else [value]))
+        for key, value in mapping.items()
+    )
+
+
+def exactly(meta: Meta) -> Condition:
+    """The condition to have these very items. Raises EncodeError likewise."""
+    return frozenset(frozenset([_item(pair)]) for pair in meta.items())
+
+
+def meets(items: Items, condition: Condition) -> bool:
+    return not any(map(items.isdisjoint, condition))
 
 
 def items_of(meta: Meta) -> Items:

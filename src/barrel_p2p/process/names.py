@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from barrel_p2p.errors import CallTimeout, ConfigError
-from barrel_p2p.process.labels import NO_ITEMS, Items, Labels, Meta, labels_of
+from barrel_p2p.process.labels import NO_CONDITION, Condition, Labels, Meta, labels_of
 from barrel_p2p.term.types import Atom, Pid
 
 if TYPE_CHECKING:
@@ -112,9 +112,16 @@ class _OfProgram(Resolver):
 class ServerName:
     """A name in a registry. ``global_`` and ``via`` create it."""
 
-    __slots__ = ("_labels", "is_idempotent", "name", "registry")
+    __slots__ = ("_is_hedged", "_labels", "is_idempotent", "name", "registry")
 
-    def __init__(self, registry: Any, name: Any, is_idempotent: bool = False, _labels: Labels | None = None) -> None:
+    def __init__(
+        self,
+        registry: Any,
+        name: Any,
+        is_idempotent: bool = False,
+        _labels: Labels | None = None,
+        _is_hedged: bool = False,
+    ) -> None:
         self.registry = registry
         """The registry that resolves the name, such as ``"pool"``, or an object of your own."""
         self.name = name
@@ -122,10 +129,11 @@ class ServerName:
         self.is_idempotent = is_idempotent
         """Whether a request to this address may be handled twice."""
         self._labels = _labels
+        self._is_hedged = _is_hedged
 
     @property
-    def _where(self) -> Items:
-        return NO_ITEMS if self._labels is None else self._labels.where
+    def _where(self) -> Condition:
+        return NO_CONDITION if self._labels is None else self._labels.where
 
     def _start_meta(self) -> Meta:
         """The metadata of a process that starts under this address. Raises TypeError for the address of a caller."""
@@ -247,6 +255,7 @@ def via(
         name: a name as that registry takes it.
         meta: the metadata of a pool's server that starts under this address. ``stop`` takes the same address.
         where: use only the instances of a pool whose metadata has these items. Keys and values compare as terms.
+            A ``set`` or ``frozenset`` as a value means any of its items, also in ``prefer``.
         prefer: use the instances with these items first. A call goes to another instance only if it would have to
             wait, or if no preferred instance is healthy.
 

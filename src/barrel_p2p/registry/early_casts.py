@@ -8,7 +8,7 @@ from typing import Any
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.membership.joining.early_messages import EarlyMessages
 from barrel_p2p.process.call import is_cast
-from barrel_p2p.process.labels import Items, Meta, items_of
+from barrel_p2p.process.labels import Condition, Meta, items_of, meets
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.process import Process
 from barrel_p2p.support.tables import add_count
@@ -27,7 +27,7 @@ class EarlyCasts:
     def __init__(self, context: ServiceContext, early: EarlyMessages) -> None:
         self._runtime = context.runtime
         self._early = early
-        self._kept: dict[Hashable, dict[Items, int]] = {}  # The numbers of the casts, by name and by ``where``.
+        self._kept: dict[Hashable, dict[Condition, int]] = {}  # The numbers of the casts, by name and by ``where``.
 
     def __bool__(self) -> bool:
         return bool(self._kept)
@@ -62,10 +62,10 @@ class EarlyCasts:
         """
         key = term_key(name)
         for where in list(self._kept.get(key, ())):
-            if not where or any(where <= items_of(meta) for meta in metas):
+            if not where or any(meets(items_of(meta), where) for meta in metas):
                 self._early.release((key, where), pid)
 
-    def _count(self, key: Hashable, where: Items, by: int) -> None:
+    def _count(self, key: Hashable, where: Condition, by: int) -> None:
         add_count(self._kept.setdefault(key, {}), where, by)
         if not self._kept[key]:
             del self._kept[key]

@@ -26,7 +26,7 @@ from barrel_p2p.membership.reaper import Reaper
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.current import caller_in
-from barrel_p2p.process.labels import Labels, items_of
+from barrel_p2p.process.labels import Labels, condition_of, items_of, meets
 from barrel_p2p.process.process import RUNNING
 from barrel_p2p.process.signals import Monitor
 from barrel_p2p.process.watch import Latest, Watch, Watches
@@ -353,7 +353,7 @@ class RegistryService(PeerListener, NodeService):
             return None
         node, pid = found
         meta = await self.metadata.fetch(name, node, pid)
-        if meta is None or not labels.where <= items_of(meta):
+        if meta is None or not meets(items_of(meta), labels.where):
             return None
         self.early_casts.release(name, [meta], pid)
         return new_service(name, pid, node, meta)
@@ -366,8 +366,8 @@ class RegistryService(PeerListener, NodeService):
         name, where = read_narrowed(name)
         services = self.lookup(name)
         if where:
-            items = items_of(where)
-            services = [service for service in services if items <= items_of(service.meta)]
+            condition = condition_of(where)  # The search has checked that it is a term.
+            services = [service for service in services if meets(items_of(service.meta), condition)]
         return next((s for s in services if not self._withdrawn or s.node != self._runtime.name), None)
 
     # --- events -------------------------------------------------------------------------------------------------------

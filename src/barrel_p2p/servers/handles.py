@@ -35,7 +35,8 @@ class Handle:
         if timeout is not None and not isinstance(timeout, (float, int)):
             raise TypeError(f"timeout must be seconds or None, not {timeout!r}")
         if type(to) is ServerName and to._labels is not None and to._labels.limits is not self._capacities:
-            to = ServerName(to.registry, to.name, to.is_idempotent, replace(to._labels, limits=self._capacities))
+            labels = replace(to._labels, limits=self._capacities)
+            to = ServerName(to.registry, to.name, to.is_idempotent, labels, to._is_hedged)
         self._target = (to, timeout, node)
 
     def __getattr__(self, name: str) -> NoReturn:
@@ -128,7 +129,7 @@ def _caller(method: Method) -> Callable[..., Any]:
         to, timeout, node = self._target
         if type(to) is not ServerName or to.registry != "pool":
             return await call(self, *arguments, **keywords)
-        pool = ServerName(to.registry, to.name, is_idempotent=True, _labels=to._labels)
+        pool = ServerName(to.registry, to.name, is_idempotent=True, _labels=to._labels, _is_hedged=method.hedged)
         return await call(type(self)(pool, node, timeout), *arguments, **keywords)
 
     def stream(self: Handle, /, *arguments: Any, **keywords: Any) -> AsyncIterator[Any]:

@@ -15,7 +15,7 @@ from itertools import chain
 from traceback import walk_tb
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
-from barrel_p2p.errors import Exit, Refused
+from barrel_p2p.errors import Exit, NameTaken, Refused
 from barrel_p2p.process.accepted_calls import is_awaited
 from barrel_p2p.process.call import RemoteCall, is_cast, is_one_way
 from barrel_p2p.process.incidents import MAX_SUBJECT
@@ -125,7 +125,11 @@ class PooledLoop(ServerLoop):
         await self.process.runtime.wait_if_exiting(self._offering.last_holder(self._service))
         holder = self._offering.reserve(self._service, self.process.pid, self._meta)
         if holder != self.process.pid:
-            raise Stop((ALREADY_STARTED, holder))
+            text = (
+                f"a node has one instance of each pool, and {holder} is that of {shown(self._service, 100)} here. "
+                "Start another node for each further instance, or give the method a max_concurrency"
+            )
+            raise Stop((ALREADY_STARTED, holder)) from NameTaken(text)
 
     def _finish_start(self, outcome: StartFailure | None) -> None:
         if outcome is None:

@@ -23,7 +23,7 @@ PROGRAM = """
 import time
 
 class Worker(GenServer):
-    @method(concurrent=True, idempotent=True)
+    @method(concurrent=True, hedged=True)
     async def work(self):
         runs.append(self)
         await may_end.wait()

@@ -98,7 +98,7 @@ class Worker(GenServer):
 class IdempotentWorker(GenServer):
     """The interface for callers that let the pool retry."""
 
-    @method(idempotent=True)
+    @method(hedged=True)
     async def plain(self, seconds): ...
 
     quick = cancellable = limited = shared = plain

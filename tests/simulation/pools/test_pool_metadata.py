@@ -18,6 +18,7 @@ from barrel_p2p import (
     NodeDown,
     NoProc,
     StartError,
+    Stop,
     Supervisor,
     call,
     cast,
@@ -171,16 +172,51 @@ async def test_further_names_are_offered_with_their_server_which_then_stays_offe
     await host.run(start_and_hold)
 
 
+@story
+async def test_a_second_instance_on_a_node_is_told_the_rule(world):
+    _, (host,), log = await labelled_fleet(world, V1)
+    with pytest.raises(StartError, match=r"one instance of each pool, and .* is that of 'work'") as raised:
+        await host.run(Worker.start, host.node, log, name=pool(meta=V2))
+    assert raised.value.reason == ("already_started", pid_on(host))
+
+
+@story
+async def test_a_server_holds_readiness_only_until_its_name_was_offered_once(world):
+    class Connecting(GenServer):
+        async def init(self):
+            await asyncio.sleep(2)
+
+        async def handle_cast(self, request):
+            raise Stop("normal")
+
+    async def is_ready_during_init(name):
+        starting = host.run(Connecting.start, name=via("pool", name))
+        await asyncio.sleep(1)
+        is_ready = host.node.ready
+        assert not metas(host, name)
+        await host.run(cast, await starting, "stop")
+        await asyncio.sleep(0.1)
+        return is_ready
+
+    (host,) = await world.cluster(1)
+    assert [await is_ready_during_init(name) for name in ("work", "work", "other")] == [False, True, False]
+    await host.stop()
+    await host.start()
+    await world.until(lambda: host.node.ready)
+    assert not await is_ready_during_init("work")
+
+
 @pytest.mark.slow
 @story
 async def test_the_table_of_services_shows_the_metadata_of_each_instance(world):
-    caller, (observable, other), _ = await labelled_fleet(world, V1, {Atom("zone"): "\x1b"})
+    long = {"region": "eu-central-1", "zone": "eu-central-1a", "instance_type": "m6i.large", "version": "2.4.1"}
+    caller, (observable, other), _ = await labelled_fleet(world, long, {Atom("zone"): "\x1b"})
     for host in caller, observable:
         export_observer(host.node)
     now = await caller.run(crawl, Source.within(caller.node), 10)
     now.add_directory(await caller.run(consult, Source.within(caller.node)))
     shown = {row[1]: row[-1] for row in services.rows(now, now)}
-    assert shown == {"2 instances": "", observable.name: "{'version': 1}", other.name: "{Atom('zone'): '\\x1b'}"}
+    assert shown == {"2 instances": "", observable.name: repr(long), other.name: "{Atom('zone'): '\\x1b'}"}
 
 
 # --- where ------------------------------------------------------------------------------------------------------------
@@ -232,11 +268,44 @@ async def test_values_compare_as_terms_and_the_error_lists_them(world):
     assert not raised.value.may_have_run
 
 
+@story
+async def test_a_set_means_any_of_its_items(world):
+    caller, hosts, _ = await labelled_fleet(world, V1 | NEAR, V2 | FAR, {"version": 3}, {"version": {1, 2}})
+
+    async def reached(**arguments):
+        nodes = await asyncio.gather(*(caller.run(Worker.at(pool(**arguments)).alone, 0) for _ in range(8)))
+        return [number for number, host in enumerate(hosts) if host.name in nodes]
+
+    assert await reached(where={"version": {1, 2, 7}}) == [0, 1]
+    assert await reached(where={"version": frozenset([1, 2]), "zone": {"far", b"other"}}) == [1]
+    assert await reached(where={"version": {frozenset([1, 2])}}) == [3]
+    assert await reached(prefer={"version": set()}) == [0, 1, 2, 3]
+    preferring = Worker.at(pool(prefer={"version": {2, 3}}))
+    assert {await caller.run(preferring.beside, 0) for _ in range(30)} == {hosts[1].name, hosts[2].name}
+    with pytest.raises(NoProc, match=r"The instances have {'version': 1}, {'version': 2}"):
+        await reached(where={"version": set()})
+    await caller.run(stop, pool(meta={"version": {1, 2}}))
+    await world.until(lambda: len(metas(caller)) == 3)
+    assert hosts[3].node.registry.lookup_local("work") is None
+
+
+@story
+async def test_a_cast_waits_for_any_of_its_versions(world):
+    caller, _, log = await labelled_fleet(world, V1)
+    versions = {2, 3}
+    address = pool(where={"version": versions})
+    versions.add(1)
+    await caller.run(cast, address, 0)
+    await caller.run(Worker.start, caller.node, log, name=pool(meta=V2))
+    await asyncio.sleep(1)
+    assert log == [(caller.name, 0)]
+
+
 @pytest.mark.costly
 @pytest.mark.slow
-@pytest.mark.parametrize("how", ["start", "update"])
+@pytest.mark.parametrize(("how", "where"), [("start", V2), ("update", V2), ("start", {"version": {2, 3}})], ids=str)
 @story
-async def test_a_call_finds_metadata_that_has_not_arrived_yet(world, how):
+async def test_a_call_finds_metadata_that_has_not_arrived_yet(world, how, where):
     *callers, old, new = await world.cluster(10)
     for caller in callers:
         name = str(caller.name)
@@ -248,7 +317,7 @@ async def test_a_call_finds_metadata_that_has_not_arrived_yet(world, how):
             await new.run(new.node.registry.update, name, V2)
         else:
             await new.run(Worker.start, new.node, [], name=via("pool", name, meta=V2))
-        assert await caller.run(call, via("pool", name, where=V2), 0) == new.name
+        assert await caller.run(call, via("pool", name, where=where), 0) == new.name
 
 
 @pytest.mark.slow

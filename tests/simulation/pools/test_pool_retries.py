@@ -1,13 +1,14 @@
 """An idempotent call goes to one further instance if the node of the first is lost. Nothing else is retried."""
 
 import asyncio
-from collections import Counter
+from collections import Counter, defaultdict
 from random import Random
 
 import pytest
 
 from barrel_p2p import CallError, CallTimeout, GenServer, NodeDown, Refused, method, via
 from harness.pools import POOL, Worker, failures, fleet, pid_on, series
+from harness.samples import seeds
 from harness.stories import story
 
 
@@ -19,6 +20,21 @@ class Interface(GenServer):
 
     @method(idempotent=True)
     async def limited(self, request): ...
+
+
+class Hedged(GenServer):
+    @method(hedged=True)
+    async def beside(self, request): ...
+
+
+class Orders(GenServer):
+    async def init(self, database):
+        self.database = database
+
+    @method(idempotent=True, max_concurrency=2)
+    async def write(self, key, value, seconds):
+        await asyncio.sleep(seconds)
+        self.database[key].append(value)
 
 
 def retries(caller):
@@ -115,15 +131,68 @@ async def test_no_kill_fails_calls_that_wait_or_move(world, seed):
     assert runs.total() <= len(calls) + 1
 
 
-def test_a_method_that_cannot_run_twice_is_refused_where_it_is_defined():
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", seeds(2))
+@story
+async def test_no_pause_lets_a_write_undo_a_later_one(world, seed):
+    rng = Random(seed)
+    caller, *workers = await world.cluster(4)
+    database = defaultdict(list)
+    for host in workers:
+        await host.run(Orders.start, database, name=POOL)
+    await world.until(lambda: len(caller.node.registry.lookup("work")) == len(workers))
+
+    async def write_in_sequence(key):
+        for value in range(20):
+            await Orders.at(POOL, timeout=60).write(key, value, rng.uniform(0, 0.3))
+
+    writers = [caller.run(write_in_sequence, key) for key in range(8)]
+    while not all(writer.done() for writer in writers):
+        host, seconds = rng.choice(workers), rng.uniform(0.1, 2)
+        rng.choice([host.freeze, host.block])(seconds)
+        await asyncio.sleep(seconds + rng.uniform(0, 0.5))
+    await asyncio.sleep(5)
+    assert not await failures(writers)
+    assert list(database.values()) == [list(range(20))] * len(writers)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("interface", "fault"), [(Interface, "kill"), (Hedged, "power_off")])
+@story
+async def test_a_retry_leaves_the_machine_of_its_first_worker(world, interface, fault):
+    (caller,) = await world.cluster(1)
+    log = []
+    names = [f"near{number}@10.9.0.1" for number in range(8)] + ["far@10.9.0.2"]
+    *siblings, far = hosts = [await world.start(name, contact_nodes=[caller.name]) for name in names]
+    for host in hosts:
+        await host.run(Worker.start, host.node, log, name=via("pool", "work", meta={"is_near": host is not far}))
+    await world.until(lambda: len(caller.node.registry.lookup("work")) == len(hosts))
+    for host in hosts:
+        await caller.run(Worker.at(pid_on(host)).beside, 0)
+    log.clear()
+    answer = caller.run(interface.at(via("pool", "work", prefer={"is_near": True})).beside, 1)
+    first = await host_of_run(world, log, 1)
+    for host in siblings:
+        getattr(host, fault if host is first else "power_off")()
+    assert await answer == far.name
+
+
+@pytest.mark.parametrize("option", ["idempotent", "hedged"])
+def test_a_method_that_cannot_run_twice_is_refused_where_it_is_defined(option):
     async def items(self):
         yield
 
     async def pay(self): ...
 
-    with pytest.raises(TypeError, match="is a stream"):
-        method(idempotent=True)(items)
-    with pytest.raises(TypeError, match="is atomic"):
-        method(idempotent=True, atomic=True)(pay)
+    with pytest.raises(TypeError, match=f"is a stream, so it can't be {option}"):
+        method(**{option: True})(items)
+    with pytest.raises(TypeError, match=f"is atomic.*remove {option}"):
+        method(**{option: True}, atomic=True)(pay)
     with pytest.raises(TypeError, match="True or False"):
-        method(idempotent="no")
+        method(**{option: "no"})
+
+
+@pytest.mark.parametrize(("option", "advice"), [("batch", "@batched"), ("retries", "idempotent and hedged")])
+def test_an_unknown_option_gets_advice(option, advice):
+    with pytest.raises(TypeError, match=f"no option '{option}'.*{advice}"):
+        method(**{option: 8})

@@ -21,11 +21,11 @@ FAULTS = {
 }
 
 
-class Idempotent(GenServer):
-    @method(idempotent=True)
+class Hedged(GenServer):
+    @method(hedged=True)
     async def beside(self, request): ...
 
-    @method(idempotent=True)
+    @method(hedged=True)
     async def limited(self, request): ...
 
 
@@ -51,9 +51,9 @@ async def test_a_silent_worker_is_the_last_choice_after_half_a_second_even_if_it
 
 @pytest.mark.parametrize("fault", FAULTS)
 @story
-async def test_an_idempotent_call_is_retried_at_once(world, fault):
+async def test_a_hedged_call_is_retried_at_once(world, fault):
     caller, _, log = await fleet(world, 2)
-    answer = caller.run(Idempotent.at(POOL, timeout=1.8).beside, 1)
+    answer = caller.run(Hedged.at(POOL, timeout=1.8).beside, 1)
     first = await host_of_run(world, log, 1)
     FAULTS[fault](first)
     assert await answer != first.name
@@ -64,7 +64,7 @@ async def test_an_idempotent_call_is_retried_at_once(world, fault):
 @story
 async def test_the_first_attempt_answers_after_a_pause(world):
     caller, _, log = await fleet(world, 2)
-    answer = caller.run(Idempotent.at(POOL).beside, 2)
+    answer = caller.run(Hedged.at(POOL).beside, 2)
     first = await host_of_run(world, log, 1)
     first.freeze(1)
     assert await answer == first.name and len(log) == 2
@@ -78,7 +78,7 @@ async def test_the_first_attempt_answers_after_a_pause(world):
 @story
 async def test_only_the_loss_of_both_attempts_fails_a_call(world, killed):
     caller, _, log = await fleet(world, 3)
-    answer = caller.run(Idempotent.at(POOL, timeout=60).beside, 10)
+    answer = caller.run(Hedged.at(POOL, timeout=60).beside, 10)
     (await host_of_run(world, log, 1)).freeze(1)
     await asyncio.sleep(2)
     for number in killed:
@@ -94,7 +94,7 @@ async def test_only_the_loss_of_both_attempts_fails_a_call(world, killed):
 @story
 async def test_the_failure_of_the_second_attempt_is_that_of_the_call(world, job, error):
     caller, (near, _), log = await labelled_fleet(world, {"zone": "near"}, {})
-    worker = Idempotent.at(via("pool", "work", prefer={"zone": "near"}))
+    worker = Hedged.at(via("pool", "work", prefer={"zone": "near"}))
     await caller.run(worker.beside, 0)
     near.freeze(60)
     began = world.now
@@ -110,7 +110,7 @@ async def test_the_failure_of_the_second_attempt_is_that_of_the_call(world, job,
 @story
 async def test_a_busy_node_causes_no_retry(world, fault):
     caller, _, log = await fleet(world, 2)
-    answer = caller.run(Idempotent.at(POOL, timeout=10).beside, 4)
+    answer = caller.run(Hedged.at(POOL, timeout=10).beside, 4)
     worker = await host_of_run(world, log, 1)
     await asyncio.sleep(0.3)
     {"blocked worker": worker.block, "blocked caller": caller.block, "frozen caller": caller.freeze}[fault](3)
@@ -124,7 +124,7 @@ async def test_a_busy_node_causes_no_retry(world, fault):
 async def test_a_caller_that_is_cut_off_retries_nothing(world, calls, seconds):
     caller, _, log = await fleet(world, 3)
     await caller.run(Worker.start, caller.node, log, name=POOL)  # A retry could always go there.
-    answers = [caller.run(Idempotent.at(POOL, timeout=20).beside, 6) for _ in range(calls)]
+    answers = [caller.run(Hedged.at(POOL, timeout=20).beside, 6) for _ in range(calls)]
     await asyncio.sleep(0.5)
     caller.unplug()
     await asyncio.sleep(seconds)
@@ -136,7 +136,7 @@ async def test_a_caller_that_is_cut_off_retries_nothing(world, calls, seconds):
 @story
 async def test_the_calls_of_a_lost_zone_are_all_retried_in_another(world):
     caller, workers, log = await labelled_fleet(world, *[{"zone": "near"}] * 6, {})
-    worker = Idempotent.at(via("pool", "work", prefer={"zone": "near"}))
+    worker = Hedged.at(via("pool", "work", prefer={"zone": "near"}))
     answers = [caller.run(worker.beside, 1) for _ in range(12)]
     await world.until(lambda: len(log) == 12)
     for host in workers[:-1]:
@@ -152,7 +152,7 @@ async def test_no_pause_makes_a_call_fail_or_run_more_than_twice(world, seed):
     caller, workers, log = await fleet(world, 3)
     calls = []
     for number in range(100):
-        calls.append(caller.run(Idempotent.at(POOL, timeout=60).limited, rng.uniform(0, 0.5)))
+        calls.append(caller.run(Hedged.at(POOL, timeout=60).limited, rng.uniform(0, 0.5)))
         if number % 10 == 0:
             rng.choice(workers).freeze(rng.uniform(0.1, 1.5))
         await asyncio.sleep(0.15)
@@ -167,7 +167,7 @@ async def test_the_pings_have_a_bound_and_end_with_the_calls(world, monkeypatch)
     pings = []
     probe = SimulatedConnection.probe
     monkeypatch.setattr(SimulatedConnection, "probe", lambda *arguments: pings.append(1) or probe(*arguments))
-    answers = [caller.run(Idempotent.at(POOL, timeout=20).beside, 5) for _ in workers]
+    answers = [caller.run(Hedged.at(POOL, timeout=20).beside, 5) for _ in workers]
     await asyncio.sleep(1)
     pings.clear()
     await asyncio.sleep(2)

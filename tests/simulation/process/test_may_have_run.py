@@ -61,7 +61,7 @@ class Desk(bp.GenServer):
     async def once(self, number, act="answer", data=b""):
         await handle(number, act)
 
-    @method(idempotent=True)
+    @method(hedged=True)
     async def again(self, number, act="answer", data=b""):
         await handle(number, act)
 
@@ -115,7 +115,7 @@ def ways_to_call(node, peer, pid, key, timeout):
         "registry": at(via("registry", "desk")).once,
         "global": at(global_("desk")).once,
         "pool": at(POOL).once,
-        "idempotent": at(POOL).again,
+        "hedged": at(POOL).again,
         "items": lambda *request: read(at(("desk", peer)).items(*request)),
         "items of a pool": lambda *request: read(at(POOL).items(*request)),
         "entity": account.once,

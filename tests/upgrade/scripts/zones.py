@@ -1,17 +1,24 @@
 """A node whose instance of a pool has metadata. Only the commands that say so need 0.14.0."""
 
 import asyncio
+import inspect
 
 from commands import PATIENCE, obey, settings, until
 
-from barrel_p2p import GenServer, Node, NoProc, method, self_pid, via
+from barrel_p2p import CallError, GenServer, Node, NoProc, method, self_pid, via
+
+HEDGED = "hedged" if "hedged" in inspect.signature(method).parameters else "idempotent"  # since 0.15.0
 
 
 class Model(GenServer):
-    @method(max_concurrency=2, idempotent=True)
+    @method(max_concurrency=2, **{HEDGED: True})
     async def ask(self, seconds):
         await asyncio.sleep(seconds)
         return self_pid().node
+
+    @method
+    async def loss(self):
+        return float("nan")
 
 
 class Zones:
@@ -39,6 +46,16 @@ class Zones:
         try:
             return sorted(await asyncio.gather(*(model.ask(seconds) for _ in range(calls))))
         except NoProc as error:
+            return str(error)
+
+    async def ask_any(self, zones):
+        """It needs 0.15.0."""
+        return await self.ask(1, 0, {"where": {"zone": set(zones)}})
+
+    async def loss(self, zone):
+        try:
+            return str(await Model.at(via("pool", "models", where={"zone": zone}), timeout=PATIENCE).loss())
+        except CallError as error:
             return str(error)
 
 
