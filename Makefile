@@ -85,6 +85,9 @@ test-slow-path: setup programs  ## The tests of processes and calls with the fas
 test-allocator: setup  ## The codec's quick tests with Python's debug allocator, which finds memory errors of unsafe Rust
 	PYTHONMALLOC=debug $(PYTEST_QUICK) tests/unit/term
 
+test-torch: extension  ## The manual's recipe for tensors, with PyTorch of conda-forge (needs micromamba)
+	.ci/newest torch tests/unit/term/test_tensors.py
+
 test-newest: test-newest-erlang test-newest-python  ## Tests with the newest Erlang, Elixir and Python of conda-forge (needs micromamba)
 
 test-threads: free-threaded  ## clippy and the tests of threads, on Python 3.14t with the GIL off (Linux, needs micromamba)
@@ -268,7 +271,7 @@ bench-load: optimized postgres  ## Three hosts at three times their capacity (so
 
 release-check:  ## All checks of a release (root only, some hours)
 	TEST_ALL_RELEASES=1 CASES=all .ci/run
-	.ci/run audit docs test-released test-newest-python test-free-threaded test-as-user test-windows test-tools test-allocator alerts fuzz-quick fuzz oracle sim sim-large sim-long sim-seeds sim-shifts sim-sick sim-recovery chaos
+	.ci/run audit docs test-released test-newest-python test-free-threaded test-as-user test-windows test-tools test-torch test-allocator alerts fuzz-quick fuzz oracle sim sim-large sim-long sim-seeds sim-shifts sim-sick sim-recovery chaos
 	$(MAKE) sim-shifts SHIFTS="4 20" QUICK=1
 	$(MAKE) workloads SEEDS=50
 	for seed in 1 2 3 4 5; do $(MAKE) chaos-entities SEED=$$seed || exit; done

@@ -55,11 +55,19 @@ class EncodeError(BarrelError, ValueError):
         return type(self)(self._what, self.way[1:])
 
 
+_IN_PARTS = "send large data in parts (see docs/how-to/serve-a-model.md)"
+
+
 class MessageTooLarge(EncodeError):
     """A message or a value is too large for this node or for its receiver. Nothing was sent.
 
     The text names the limit, such as ``max_message``, and the other node if the limit is that node's.
     """
+
+    def __init__(self, what: str, way: Sequence[str] = ()) -> None:
+        if "max_message" in what and _IN_PARTS not in what:  # Other limits are those of keys and stored values.
+            what = f"{what}; {_IN_PARTS}"
+        super().__init__(what, way)
 
 
 class NameTaken(BarrelError):

@@ -109,5 +109,6 @@ def test_the_page_quotes_the_example():
     page = (ROOT / "docs" / "how-to" / "serve-a-model.md").read_text()
     code = "".join(file.read_text() for file in EXAMPLE.iterdir() if file.is_file())
     blocks = re.findall(r"```(?:python|elixir)\n(.*?)```", page, re.DOTALL)
+    blocks = [block for block in blocks if "def weights" not in block]  # test_recipes.py runs it
     assert len(blocks) == 3
     assert [block for block in blocks if block not in code] == []

@@ -10,6 +10,7 @@ import sys
 from dataclasses import asdict, dataclass, field
 from importlib.util import find_spec
 from pathlib import Path
+from random import Random
 from types import SimpleNamespace
 from typing import Any, ClassVar
 
@@ -36,7 +37,8 @@ ELSEWHERE = [
     ("how-to/observe.md", "around_calls"),  # test_other_libraries.py
     ("reference/gen_server.md", "class Mailer"),
     ("how-to/streams.md", "cluster_secret_file"),  # streams/test_real_programs.py
-    ("how-to/serve-a-model.md", ""),  # test_embeddings.py
+    ("how-to/serve-a-model.md", "Embedder"),  # test_embeddings.py
+    ("how-to/own-data.md", "torch.Tensor"),  # unit/term/test_tensors.py
     ("how-to/test-a-cluster.md", "# test_"),  # testing/test_pytest_plugin.py
     ("how-to/web.md", "# web.py"),  # test_examples.py
     ("how-to/web.md", "# shop.py"),
@@ -285,6 +287,45 @@ pandas.testing.assert_frame_equal(decode(encode(frame)), frame)
 """
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=90)
     assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.slow
+async def test_weights_beyond_the_limit_travel_in_parts() -> None:
+    trainer = (await run(block("how-to/serve-a-model.md", "def weights"), asyncio=asyncio))["Trainer"]
+    weights = Random(1).randbytes(5_000_000)
+    await asyncio.to_thread(Path("model.pt").write_bytes, weights)
+    async with LocalCluster(2, max_message=1 << 20) as cluster:
+        sender, receiver = cluster.nodes
+        pid = await trainer.start(node=sender)
+        with pytest.raises(barrel_p2p.MessageTooLarge, match=r"in parts \(see docs/how-to/serve-a-model\.md\)$"):
+            await barrel_p2p.call(pid, weights, node=receiver)
+        assert b"".join([part async for part in trainer.at(pid, receiver, timeout=LIMIT).weights()]) == weights
+
+
+@pytest.mark.slow
+def test_a_worker_ends_its_os_process_in_spite_of_its_supervisor() -> None:
+    (ending,) = re.findall(r"`(exit\(main_pid.+?)`", (ROOT / "docs/how-to/fleet.md").read_text())
+    script = f"""
+import asyncio
+from barrel_p2p import *
+
+class Worker(GenServer):
+    async def init(self, main_pid):
+        self.main_pid = main_pid
+
+    async def handle_cast(self, request):
+        main_pid = self.main_pid
+        {ending}
+
+async def main(node):
+    await Supervisor.start_link([ChildSpec("model", (Worker, (self_pid(),)), name=via("pool", "m"), max_backoff=1)])
+    cast(via("pool", "m"), "compute")
+    await asyncio.Event().wait()
+
+run(main, "gpu@127.0.0.1", listen_port=0)
+"""
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, timeout=90)
+    assert done.returncode == 1 and "cuda" in done.stderr, done.stderr
 
 
 @pytest.mark.slow

@@ -28,6 +28,14 @@ class Break:
 
 BREAKS: tuple[Break, ...] = (
     # Changes without an error
+    Break("`@method(idempotent=True)` in a pool"),
+    Break("a pool's server that restarts"),
+    Break("a `set` or `frozenset` as a value of `where`"),
+    Break("infinity or NaN in a reply"),
+    Break(
+        "a reply or a streamed item that can't be encoded",
+        tests=("cluster/process/test_methods.py::test_an_item_that_is_not_sent_is_an_error",),
+    ),
     # Changes with an error
 )
 

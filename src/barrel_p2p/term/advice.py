@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from barrel_p2p.term import classes, models, plain_classes
 
-#: Conversions for the tables, columns and tensors of other packages, by package and class. Their attributes don't hold
+#: Conversions for the tables and columns of other packages, by package and class. Their attributes don't hold
 #: plain data, so a bare ``sendable`` wouldn't help. Pandas marks a missing value with NaN, which has no term.
 _CONVERSIONS: Final = {
     ("pandas", "DataFrame"): 'value.astype(object).where(value.notna(), None).to_dict("tight")',
@@ -25,7 +25,6 @@ _CONVERSIONS: Final = {
     ("pyarrow", "Array"): "value.to_pylist()",
     ("pyarrow", "ChunkedArray"): "value.to_pylist()",
     ("pyarrow", "Buffer"): "value.to_pybytes()",
-    ("torch", "Tensor"): "value.detach().cpu().numpy()",
 }
 _RECIPES: Final = "see docs/how-to/own-data.md"
 
@@ -41,7 +40,10 @@ def for_value(value: Any) -> str | None:
     if isinstance(value, (deque, range, MappingView, GeneratorType)):
         return "send list(value)"
     for base in kind.__mro__:
-        conversion = _CONVERSIONS.get((base.__module__.partition(".")[0], base.__name__))
+        name = (base.__module__.partition(".")[0], base.__name__)
+        if name == ("torch", "Tensor"):  # numpy lacks some of its types, such as bfloat16
+            return f"send its bytes with its dtype and shape, by barrel_p2p.sendable with dump and load ({_RECIPES})"
+        conversion = _CONVERSIONS.get(name)
         if conversion is not None:
             return f"send {conversion}, or call barrel_p2p.sendable with dump and load on all nodes ({_RECIPES})"
     if models.has_text_form(kind):

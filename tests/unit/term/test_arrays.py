@@ -92,9 +92,9 @@ def test_a_type_of_another_package_must_not_borrow_a_name(name: str) -> None:
     assert not _has_plain_name(numpy, SimpleNamespace(str=name))
 
 
-def test_the_advice_for_a_tensor_is_a_conversion() -> None:
+def test_the_advice_for_a_tensor_names_the_recipe() -> None:
     tensor = type("Tensor", (), {"__module__": "torch"})
-    with pytest.raises(EncodeError, match=r"numpy\(\), or .* dump and load"):
+    with pytest.raises(EncodeError, match=r"its bytes with its dtype and shape, .* docs/how-to/own-data\.md"):
         CODEC.encode(type("Parameter", (tensor,), {})())
 
 
