@@ -111,7 +111,7 @@ def handshake() -> Diagram:
     steps = [
         ("1. Encrypt: QUIC with TLS 1.3", BLUE),
         ("2. Exchange names and public keys, and check the pins", BLUE),
-        ("3. Sign each other's challenge with the Ed25519 key", BLUE),
+        ("3. Sign the whole exchange with the Ed25519 key", BLUE),
         ("4. Prove the cookie, and then pin a new key", BLUE),
         ("Messages, calls and streams", GREEN),
     ]

@@ -17,10 +17,10 @@ The terms are encoded by ``harness.term.reference_codec``, which is plain Python
 
 from __future__ import annotations
 
-from .behaviour import ERLANG_FLAGS, FRAGMENTS, Behaviour
+from .behaviour import ERLANG_FLAGS, FRAGMENTS, VERSIONS, Behaviour
 from .link import Link
 from .node import ForeignNode
 from .payload import NO_MESSAGE
 from .wire import ForeignError
 
-__all__ = ["ERLANG_FLAGS", "FRAGMENTS", "NO_MESSAGE", "Behaviour", "ForeignError", "ForeignNode", "Link"]
+__all__ = ["ERLANG_FLAGS", "FRAGMENTS", "NO_MESSAGE", "VERSIONS", "Behaviour", "ForeignError", "ForeignNode", "Link"]

@@ -17,6 +17,15 @@ from .wire import ForeignError, Wire
 HELLO, CHALLENGE, RESPONSE, OK, FAIL = 1, 2, 3, 4, 5
 NAMES = {HELLO: "hello", CHALLENGE: "challenge", RESPONSE: "response", OK: "ok", FAIL: "fail"}
 WINDOW_MS = 2 * 30_000
+DIALER, ACCEPTOR = b"\x01", b"\x02"
+
+
+class OtherVersion(ForeignError):
+    """An acceptor then closes the connection without a word."""
+
+    def __init__(self, version: int) -> None:
+        super().__init__(f"a HELLO of version {version}")
+        self.version = version
 
 
 class Exchange:
@@ -32,10 +41,13 @@ class Exchange:
         self._binding = hashlib.sha256(b"another" if behaviour.wrong_binding else certificate).digest()
         self._behaviour = behaviour
         self._nonce = os.urandom(32)
+        self._peer_nonce = b""
+        self._role = ACCEPTOR
         self._stamp = time.time_ns() // 1_000_000 + behaviour.clock_offset_ms
 
     async def as_dialer(self) -> None:
         """Write nothing else before the OK: the acceptor takes the first stream event for this exchange."""
+        self._role = DIALER
         self._send(2, self._hello())
         if self._behaviour.stop_after == "hello":
             return
@@ -91,13 +103,15 @@ class Exchange:
 
     def _hello(self) -> bytes:
         name = self._name.encode()
-        return struct.pack(">BBH", HELLO, self._behaviour.hello_version, len(name)) + name + self._public
+        version = self._behaviour.hello_version or self._behaviour.auth_version
+        return struct.pack(">BBH", HELLO, version, len(name)) + name + self._public
 
     def _challenge(self) -> bytes:
         return bytes([CHALLENGE]) + self._nonce + struct.pack(">Q", self._stamp)
 
     def _response(self, nonce: bytes, stamp: int) -> bytes:
-        signature = self._key.sign(signed_text(nonce, stamp, self._public, self._binding))
+        self._peer_nonce = nonce
+        signature = self._key.sign(self._text(self._role, self._public, nonce, stamp))
         if self._behaviour.forge_signature:
             signature = bytes([signature[0] ^ 1]) + signature[1:]
         return bytes([RESPONSE]) + signature
@@ -106,7 +120,9 @@ class Exchange:
         if kind != HELLO:
             raise ForeignError(f"expected HELLO, got {describe(kind, body)}")
         version, length = struct.unpack_from(">BH", body)
-        if version != 2 or len(body) != 3 + length + 32:
+        if version != self._behaviour.auth_version:
+            raise OtherVersion(version)
+        if len(body) != 3 + length + 32:
             raise ForeignError(f"malformed HELLO {body!r}")
         self.peer_name, self.peer_key = body[3 : 3 + length].decode(), body[3 + length :]
 
@@ -121,15 +137,20 @@ class Exchange:
     def _verify(self, kind: int, body: bytes) -> None:
         if kind != RESPONSE or len(body) != 64:
             raise ForeignError(f"expected RESPONSE, got {describe(kind, body)}")
-        text = signed_text(self._nonce, self._stamp, self.peer_key, self._binding)
+        text = self._text(ACCEPTOR if self._role == DIALER else DIALER, self.peer_key, self._nonce, self._stamp)
         try:
             Ed25519PublicKey.from_public_bytes(self.peer_key).verify(body, text)
         except InvalidSignature:
             raise ForeignError("the peer's signature is wrong") from None
 
-
-def signed_text(nonce: bytes, stamp: int, signer: bytes, binding: bytes) -> bytes:
-    return nonce + struct.pack(">Q", stamp) + signer + binding
+    def _text(self, role: bytes, key: bytes, nonce: bytes, stamp: int) -> bytes:
+        """What the side with this role and key signs, as its answer to that challenge."""
+        if not self._behaviour.is_current:
+            return nonce + struct.pack(">Q", stamp) + key + self._binding
+        sides = [(self._name, self._public, self._nonce), (self.peer_name, self.peer_key, self._peer_nonce)]
+        names, keys, nonces = zip(*(sides if self._role == DIALER else reversed(sides)), strict=True)
+        counted = [struct.pack(">H", len(name)) + name.encode() for name in names]
+        return b"".join([b"barrel_p2p-dist-auth-v3", role, *counted, *keys, *nonces, self._binding])
 
 
 def describe(kind: int, body: bytes) -> str:

@@ -1,4 +1,4 @@
-"""The behaviour of a foreign node. The defaults are those of an Erlang node."""
+"""The behaviour of a foreign node. The defaults are those of the Erlang library 0.1.0."""
 
 from __future__ import annotations
 
@@ -9,18 +9,25 @@ from typing import Final
 PUBLISHED: Final = 0x1
 FRAGMENTS: Final = 0x800000
 ERLANG_FLAGS: Final = 0xD07DF5FBD  # OTP 27 with the Erlang library: published, no atom cache
+RAW_ALPN, FRAMED_ALPN = "erlang-dist", "erlang-dist-2"
 
 
 @dataclass(slots=True, kw_only=True)
 class Behaviour:
     """Faults and variations. Times are in seconds unless the name says otherwise."""
 
+    is_current: bool = False
+    """The library at 79cb241, with erlang_quic 3.
+
+    It speaks only version 3 of the exchange, and loses bytes that come with the end of TLS. It broadcasts only to its
+    active view. Its copies for a new neighbour overtake the reply that accepts this neighbour.
+    """
     flags: int = ERLANG_FLAGS
     creation: int = 4  # of every incarnation: restarts can't be told apart by it
     timeout: float = 10.0
     keep_alive: float = 15.0  # a PING, and a tick on stream 0, after so much silence of ours
     fragment_bytes: int = 65_536
-    alpn: str = "erlang-dist"
+    alpns: tuple[str, ...] = (RAW_ALPN,)  # If it offers ``FRAMED_ALPN``, it frames its handshake under either.
     stolen_certificate: bool = False  # as acceptor: shows a certificate without having its key
     instead: dict[str, bytes] = field(default_factory=dict)
     """Raw bytes to send in place of a message. After an empty message the node stays silent.
@@ -37,7 +44,7 @@ class Behaviour:
     least_read: int = 0  # such a read also waits for this number of bytes
 
     # authentication
-    hello_version: int = 2
+    hello_version: int | None = None  # the version it claims; default its own
     hello_name: str | None = None  # the name it claims; default its own
     clock_offset_ms: int = 0
     forge_signature: bool = False
@@ -50,3 +57,15 @@ class Behaviour:
     status: str = "ok"  # as acceptor: ok, ok_simultaneous, alive, nok, not_allowed
     forge_digest: bool = False
     stop_after: str | None = None  # fall silent after: hello, auth, name, status, challenge, reply
+
+    @property
+    def auth_version(self) -> int:
+        return 3 if self.is_current else 2
+
+
+#: The options of each build of the Erlang library that Python nodes must work with.
+VERSIONS: Final = {
+    "0.1.0": {},
+    "79cb241": {"is_current": True},
+    "erlang_quic 3.7.1": {"is_current": True, "alpns": (FRAMED_ALPN, RAW_ALPN)},
+}

@@ -1,4 +1,4 @@
-"""The distribution handshake on stream 0, unframed. One read counts as one message.
+"""The distribution handshake on stream 0. Before erlang_quic 3.7, it has no frames, and one read counts as one message.
 
 ``dist_util`` matches whole messages against the bytes of one read, and a read returns everything that is buffered. So
 two messages in one STREAM frame end the handshake. So do two messages close together if the reader is slow. Here the
@@ -12,7 +12,7 @@ import hashlib
 import os
 import struct
 
-from .behaviour import Behaviour
+from .behaviour import FRAMED_ALPN, Behaviour
 from .wire import CONTROL, ForeignError, Wire
 
 
@@ -28,6 +28,7 @@ class Handshake:
         self._name = (behaviour.dist_name or name).encode("latin-1")
         self._cookie = cookie.encode("latin-1")
         self._behaviour = behaviour
+        self._is_framed = FRAMED_ALPN in behaviour.alpns
         self._challenge = int.from_bytes(os.urandom(4), "big")
 
     @property
@@ -45,7 +46,7 @@ class Handshake:
         # dist_util takes a status and a challenge in one read for an unknown status, so they must not be one read
         self.status = status[1:].decode("latin-1")
         if status == b"salive":
-            self._wire.write(CONTROL, b"strue")
+            await self._write("alive", b"strue")
         elif status not in (b"sok", b"sok_simultaneous"):
             raise ForeignError(f"status {status[1:]!r}")
         theirs = self._take_challenge(await self._read())
@@ -85,7 +86,10 @@ class Handshake:
         await self._write("ack", b"a" + self._digest(int.from_bytes(reply[1:5], "big")))
 
     async def _read(self) -> bytes:
-        """One read: all that is buffered."""
+        """One frame, or one read: all that is buffered."""
+        if self._is_framed:
+            (length,) = struct.unpack(">H", await self._wire.read_exactly(CONTROL, 2, self._behaviour.timeout))
+            return await self._wire.read_exactly(CONTROL, length, self._behaviour.timeout)
         if self._behaviour.read_delay:
             await asyncio.sleep(self._behaviour.read_delay)
         while len(self._wire.buffers.get(CONTROL, b"")) < self._behaviour.least_read:
@@ -98,6 +102,8 @@ class Handshake:
     async def _write(self, what: str, message: bytes) -> None:
         if what in self._behaviour.holds:
             await self._behaviour.holds[what].wait()
+        if self._is_framed:
+            message = struct.pack(">H", len(message)) + message
         message = self._behaviour.instead.get(what, message)
         self._wire.mute = self._wire.mute or not message
         self._wire.write(CONTROL, message)

@@ -49,6 +49,7 @@ REGISTRY = Atom("barrel_p2p_registry_replica")
 GROUPS = Atom("barrel_p2p_groups")  # Only Python nodes have this replica.
 REPLICA = Atom("$barrel_p2p_replica")
 HEARTBEAT: Final = 2.0
+OVERTAKEN: Final = 0.1  # seconds by which the copies for a new neighbour can overtake the reply to it
 SCAN: Final = 0.2  # seconds between two polls for due reminders
 
 
@@ -101,13 +102,14 @@ class Library:
         self.beats = True
         self.refuses: dict[Atom, int] = {}
         self._membership = ErlangMembership(node.name, Random(0))
-        self._broadcast = ErlangBroadcast(node.name)
+        self._broadcast = ErlangBroadcast(node.name, serves_strangers=not node.behaviour.is_current)
         self._registry = ErlangReplica(node.name)
         self._names = ErlangWire(node.name)
         self._gossip = PlumtreeWire(node.name)
         self.work = work.Work(node.name, node.behaviour.member_ttl, self._publish)
         self._offered = ErlangReplica(node.name)  # the services of this run
         self._maps: dict[Atom, maps.Map] = {}
+        self._hibernating: defaultdict[str, list[Any]] = defaultdict(list)  # the calls that follow a nodedown
         self.channels = Channels(node, self.lost)
         self.copies: defaultdict[Atom, list[tuple[Atom, Any]]] = defaultdict(list)
         self.global_synced: set[Atom] = set()
@@ -124,6 +126,8 @@ class Library:
     def lost(self, link: Link) -> None:
         self.channels.closed(link)
         self.global_synced.discard(link.peer)
+        for call in self._hibernating.pop(link.peer, []):
+            self._apply(*call)
         if self._member:
             self._tell_membership(membership.PeerLost(link.peer))
 
@@ -179,6 +183,7 @@ class Library:
             result, module, function, arguments = message
             functions = {
                 ("erlang", "whereis"): self._whereis,
+                ("erlang", "spawn"): self._spawn,
                 ("erlang", "nodes"): self.channels.nodes,
                 ("erlang", "system_info"): self.channels.system_info,
                 ("erlang", "disconnect_node"): self.channels.disconnect_node,
@@ -229,7 +234,7 @@ class Library:
                 self.work.remove_node(node)
             case "barrel_p2p_leader", ("$gen_cast", ("merge_remote", delta)):
                 self.work.received(work.LEADERS, ("delta", link.peer, delta))
-            case "net_kernel", ("$gen_call", (_, tag), ("is_auth", _)) if self._maps:
+            case "net_kernel", ("$gen_call", (_, tag), ("is_auth", _)) if self._maps or self._member:
                 self._send(link.peer, tag.tail, (tag, Atom("yes")))
             case name, _ if name in self._maps:
                 self._maps[name].received(link.peer, message)
@@ -255,6 +260,31 @@ class Library:
             self._tasks.append(asyncio.create_task(run()))
         else:
             end(function(*arguments))
+
+    def _spawn(self, module: Atom, function: Atom, arguments: list[Any]) -> Pid:
+        """A process that applies some functions in turn. It may monitor a node, and hibernate until that is down."""
+        apply, *columns = arguments
+        assert (module, function, apply.function, apply.arity) == ("lists", "zipwith3", "apply", 3)
+        monitored = None
+        for call in zip(*columns, strict=True):
+            match call:
+                case "erlang", "monitor_node", [node, True]:
+                    monitored = node
+                case "erlang", "hibernate", later if monitored is not None:
+                    self._hibernating[monitored].append(later)
+                    break
+                case _:
+                    self._apply(*call)
+        return self._node.pid()
+
+    def _apply(self, module: Atom, function: Atom, arguments: list[Any]) -> None:
+        match module, function, arguments:
+            case "erlang", "send", ["barrel_p2p_plumtree", ("barrel_p2p_event", ("peer_up", node))]:
+                self._tell_broadcast(membership.PeerUp(node))
+            case "erlang", "send", ["barrel_p2p_plumtree", ("barrel_p2p_event", ("peer_down", node, reason))]:
+                self._tell_broadcast(membership.PeerDown(node, reason))
+            case _:
+                raise NotImplementedError(f"{module}:{function}({arguments})")
 
     def _whereis(self, name: Atom) -> Pid | Atom:
         if name in self._maps:
@@ -290,6 +320,11 @@ class Library:
     @property
     def neighbours(self) -> list[str]:
         return self._membership.active
+
+    @property
+    def receivers(self) -> set[str]:
+        """The nodes that get its broadcasts, or their announcements."""
+        return {*self._broadcast.eager, *self._broadcast.lazy}
 
     def take_as_neighbour(self, peer: Atom) -> None:
         """As after the JOIN of a connected node."""
@@ -396,6 +431,12 @@ class Library:
     def _tell_membership(self, event: Any) -> None:
         for action in self._membership.handle(event, now=asyncio.get_running_loop().time()):
             match action:
+                case membership.Send(peer, membership.NeighborReply(True) as reply) if self._node.behaviour.is_current:
+                    self._tell_broadcast(membership.PeerUp(peer))
+                    self.tell_members(Atom(peer))
+                    asyncio.get_running_loop().call_later(
+                        OVERTAKEN, self._send, peer, BRIDGE, self._names.encode(reply)
+                    )
                 case membership.Send(peer, message):
                     self._send(peer, BRIDGE, self._names.encode(message))
                 case membership.Notify(what):

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from barrel_p2p.term.types import Atom, Pid, Reference
 
-from .auth import Exchange
+from .auth import Exchange, OtherVersion
 from .behaviour import Behaviour
 from .handshake import Handshake
 from .library import Library
@@ -30,6 +30,7 @@ class ForeignNode:
     Attributes:
         behaviour: The differences from a healthy Erlang node.
         failures: The errors of connections that it accepted.
+        refused_versions: The version of each HELLO that it has refused.
         library: Its processes of the Erlang library.
     """
 
@@ -40,6 +41,7 @@ class ForeignNode:
         self.behaviour = Behaviour(**behaviour)
         self.links: list[Link] = []
         self.failures: list[Exception] = []
+        self.refused_versions: list[int] = []
         self.address: Address | None = None
         self._numbers = itertools.count(100)
         self._transports: list[asyncio.BaseTransport] = []
@@ -67,7 +69,7 @@ class ForeignNode:
 
     async def connect(self, address: Address) -> Wire:
         """A bare QUIC connection, for a test that writes its own messages."""
-        wire = await self._open(configuration(client=True, alpn=self.behaviour.alpn), address)
+        wire = await self._open(configuration(client=True, alpns=self.behaviour.alpns), address)
         await wire.up(self.behaviour.timeout)
         return wire
 
@@ -83,11 +85,11 @@ class ForeignNode:
 
     async def listen(self, host: str = "127.0.0.1", port: int = 0) -> Address:
         """Accept connections from now on. ``accepted`` returns them."""
-        config = configuration(client=False, alpn=self.behaviour.alpn, stolen=self.behaviour.stolen_certificate)
+        config = configuration(client=False, alpns=self.behaviour.alpns, stolen=self.behaviour.stolen_certificate)
         tickets: dict[bytes, Any] = {}
 
         def protocol(quic: QuicConnection, stream_handler: Any = None) -> Wire:
-            wire = Wire(quic, stream_handler)
+            wire = Wire(quic, stream_handler, loses_early_data=self.behaviour.is_current)
             self._wires.append(wire)
             task = asyncio.get_running_loop().create_task(self._accept(wire))
             self._tasks.add(task)
@@ -124,6 +126,9 @@ class ForeignNode:
             exchange = Exchange(wire, self.name, self.key, der(certificate()[0]), self.behaviour)
             await exchange.as_acceptor()
             self._accepted.put_nowait(await self._hand_shake(wire, exchange, dialer=False))
+        except OtherVersion as refusal:
+            self.refused_versions.append(refusal.version)
+            wire.close_app()
         except Exception as error:  # accepted() raises it; an Erlang node leaves the connection open
             self.failures.append(error)
             self._accepted.put_nowait(error)

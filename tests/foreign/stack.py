@@ -21,15 +21,16 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-ALPN = "erlang-dist"
+from .behaviour import RAW_ALPN
+
 RESET_STREAM, STOP_SENDING, RETIRE_CONNECTION_ID = 0x04, 0x05, 0x19
 
 
-def configuration(*, client: bool, alpn: str = ALPN, stolen: bool = False) -> QuicConfiguration:
+def configuration(*, client: bool, alpns: tuple[str, ...] = (RAW_ALPN,), stolen: bool = False) -> QuicConfiguration:
     """Transport parameters as an Erlang node sends them."""
     config = QuicConfiguration(
         is_client=client,
-        alpn_protocols=[alpn],
+        alpn_protocols=list(alpns),
         idle_timeout=300.0,
         max_data=256 << 20,
         max_stream_data=4 << 20,

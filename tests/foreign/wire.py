@@ -13,6 +13,7 @@ from .stack import erlang_limits
 
 AUTH_STREAMS = (2, 3)
 CONTROL = 0
+BATCH_S = 0.02  # Packets that come so soon after the end of TLS are read together with it.
 
 
 class ForeignError(Exception):
@@ -22,7 +23,7 @@ class ForeignError(Exception):
 class Wire(QuicConnectionProtocol):
     """``buffers`` holds the unread bytes by stream. ``broken`` lists what an Erlang node can't stand."""
 
-    def __init__(self, quic: QuicConnection, stream_handler: Any = None) -> None:
+    def __init__(self, quic: QuicConnection, stream_handler: Any = None, *, loses_early_data: bool = False) -> None:
         super().__init__(quic, stream_handler)
         self.broken: list[str] = []
         self.buffers: dict[int, bytearray] = {}
@@ -33,6 +34,8 @@ class Wire(QuicConnectionProtocol):
         self.ended: events.ConnectionTerminated | None = None
         self.deaf = False
         self.mute = False  # receives, but sends nothing more on its streams
+        self._loses_early_data = loses_early_data
+        self._is_in_first_batch = False  # HANDSHAKE_DONE waits for its end.
         self._changed = asyncio.Event()
         erlang_limits(quic, self.broken)
 
@@ -100,11 +103,17 @@ class Wire(QuicConnectionProtocol):
             super().datagram_received(data, addr)
 
     def transmit(self) -> None:
-        if not self.deaf:
+        if not self.deaf and not self._is_in_first_batch:
             super().transmit()
+
+    def _end_first_batch(self) -> None:
+        self._is_in_first_batch = False
+        self.transmit()
 
     def quic_event_received(self, event: events.QuicEvent) -> None:
         match event:
+            case events.StreamDataReceived(stream_id=stream) if self._is_in_first_batch:
+                self.broken.append(f"bytes of stream {stream} came with the end of TLS, and are lost")
             case events.StreamDataReceived(stream_id=stream, data=data, end_stream=fin):
                 if self.first_stream is None:
                     self.first_stream = stream
@@ -115,6 +124,9 @@ class Wire(QuicConnectionProtocol):
                 self.reset[stream] = code
             case events.HandshakeCompleted():
                 self.handshaken = True
+                if self._loses_early_data:
+                    self._is_in_first_batch = True
+                    asyncio.get_running_loop().call_later(BATCH_S, self._end_first_batch)
             case events.ConnectionTerminated():
                 self.ended = event
         self._changed.set()

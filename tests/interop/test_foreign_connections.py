@@ -80,7 +80,7 @@ async def test_our_dial_is_over_before_the_peer_is_let_in(alice: Node, monkeypat
     """An Erlang node that reads our name after that waits for itself, for good."""
 
     async with (
-        ForeignNode(SMALLER, cookie=COOKIE, instead={"challenge": b""}) as slow,
+        ForeignNode(SMALLER, cookie=COOKIE, is_current=True, instead={"challenge": b""}) as slow,
         ForeignNode(SMALLER, cookie=COOKIE, key=slow.key) as erl,
     ):
         made: list[Dialing] = []
@@ -154,7 +154,7 @@ async def test_a_peer_that_dropped_the_link_in_silence_is_down_within_the_tick_t
 # --- peers that stall -------------------------------------------------------------------------------------------------
 
 
-async def test_a_connection_is_renewed_before_erlang_could_no_longer_read_it(
+async def test_a_connection_with_0_1_0_is_renewed_before_erlang_could_no_longer_read_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with as_alice(tmp_path, net_ticktime_ms=800) as alice, ForeignNode(GREATER, cookie=COOKIE) as erl:
@@ -225,7 +225,7 @@ async def test_an_acceptor_without_the_key_of_its_certificate_is_refused(tmp_pat
 async def test_another_alpn_is_refused(tmp_path: Path, dialer: str) -> None:
     async with (
         as_alice(tmp_path, setup_timeout_ms=3000) as alice,
-        ForeignNode(GREATER, cookie=COOKIE, alpn="h3") as erl,
+        ForeignNode(GREATER, cookie=COOKIE, alpns=("h3",)) as erl,
     ):
         if dialer == "alice":
             with pytest.raises(NotConnected, match="ALPN"):

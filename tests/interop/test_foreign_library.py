@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from contextlib import AsyncExitStack, suppress
+from contextlib import suppress
 from functools import partial
 
 import pytest
 
-from barrel_p2p import Atom, StreamRefused, client, options, receive, self_pid, send
+from barrel_p2p import Atom, StreamRefused, options, receive, self_pid, send
 from barrel_p2p.overlay.service import Overlay
 from foreign import ForeignNode, Link
 from foreign.library import HAND_OVER
@@ -302,22 +302,3 @@ async def test_an_erlang_node_is_chosen_only_while_it_has_a_lease_and_loses_no_e
         assert owner.library.work.leader("job") == ERL2
         owner.library.beats = True
         await until(lambda: chosen() == (ERL2, [("db", ERL2)]))
-
-
-@pytest.mark.slow
-async def test_clients_of_a_full_erlang_node_displace_nobody_and_hear_its_broadcasts(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("barrel_p2p.overlay.hyparview.links.NAME_ROUND", 0.05)
-
-    async with ForeignNode(ERL, cookie=COOKIE) as erl, AsyncExitStack() as stack:
-        erl.library.join()
-        address = await erl.listen()
-        clients = [client(cookie=COOKIE, peers={ERL: address}) for _ in range(6)]
-        for each in clients:
-            await stack.enter_async_context(each)
-            await each.join(ERL)
-        await until(lambda: all(each.members() == [ERL] for each in clients))
-        erl.library.offer(Atom("db"), erl.pid())
-        await until(lambda: all(each.registry.lookup(Atom("db")) for each in clients))
-        assert set(erl.library.neighbours) == {each.name for each in clients[:5]}

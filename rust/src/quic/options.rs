@@ -177,8 +177,9 @@ impl Options {
                 0 => None,
                 ms => Some(Duration::from_millis(ms.min(idle / 3).max(1))),
             })
-            // Erlang's stack loses a retransmitted frame that overlaps delivered data. A late retransmission is
-            // therefore better than a needless one, and the defaults of 3 packets and 9/8 RTT are too eager.
+            // Erlang's stack loses a retransmitted frame that overlaps delivered data (Erlang-0.1.0). A late
+            // retransmission is therefore better than a needless one, and the defaults of 3 packets and 9/8 RTT are too
+            // eager.
             .packet_threshold(32)
             .time_threshold(2.0)
             .datagram_receive_buffer_size(None);

@@ -15,7 +15,8 @@ The signature of the new key proves that its owner agrees. Without it a node cou
 
 A link has 200 bytes: ``old``:32 ``new``:32 ``time``:64 bits (ms since 1970) ``signature of old``:64 ``of new``:64. Both
 keys sign ``CONTEXT``, the length of the node's name in 16 bits, the name, ``old``, ``new`` and ``time``. This text has
-at least 134 bytes, and the text of a RESPONSE has 104, so a signature of one is never valid for the other.
+at least 134 bytes. The text of a RESPONSE begins with another label, or has 104 bytes in version 2. So a signature of
+one is never valid for the other.
 """
 
 from __future__ import annotations

@@ -14,16 +14,22 @@ from barrel_p2p.auth.fingerprint import PinVerdict, fingerprint
 from barrel_p2p.auth.keys import MAX_NAME_ON_DISK, MAX_PINS, UNUSED_DAYS
 from barrel_p2p.auth.wire import (
     BINDING_SIZE,
+    MARK,
     MAX_BODY,
     NONCE_SIZE,
+    OLD_VERSION,
+    VERSION,
     Challenge,
     Endorse,
     Fail,
     Frame,
     Hello,
+    Party,
     Response,
+    Role,
     decode,
     encode,
+    old_signed_text,
     signed_text,
 )
 from barrel_p2p.net.byte_machine import Bad, ByteMachine, Failed
@@ -68,6 +74,7 @@ class Authenticated:
         clock_offset_ms: How far the peer's clock is ahead of ours, plus the time that its message took.
         endorsed: The endorsements from the pinned key to ``public_key``, if the key is new. The driver moves the pin.
         own_key: The key that we presented.
+        version: That of the signed texts. For a cookie-only peer, that of the HELLO.
     """
 
     peer: Atom
@@ -76,6 +83,7 @@ class Authenticated:
     clock_offset_ms: int | None = field(default=None, compare=False)
     endorsed: Chain = ()
     own_key: bytes = field(default=b"", compare=False)
+    version: int = field(default=VERSION, compare=False)
 
 
 class State(Enum):
@@ -92,9 +100,16 @@ Moves = dict[State, dict[type[Frame], str]]  # state -> type of a legal frame ->
 
 
 class Exchange(ByteMachine[Authenticated]):
-    """The steps that both roles share. Time, nonce and pins are arguments."""
+    """The steps that both roles share. Time, nonce and pins are arguments.
+
+    Attributes:
+        version: That of the signed texts. It can rise until the peer's challenge has come, and never falls.
+        has_heard: The peer has sent a byte.
+    """
 
     _MOVES: ClassVar[Moves] = {}
+    _OWN_ROLE: ClassVar[Role]
+    _PEER_ROLE: ClassVar[Role]
     _STRANGER = "It is faulty, or not a barrel_p2p node with authentication switched on."
 
     def __init__(
@@ -111,12 +126,14 @@ class Exchange(ByteMachine[Authenticated]):
         super().__init__(now + config.timeout)
         self._config = config
         self._binding = binding
-        self._nonce = nonce
+        self._nonce = MARK + nonce[len(MARK) :]
+        self.version = OLD_VERSION
         self._check_pin = check_pin
         self._state = State.WAIT_HELLO
-        self._heard = False
+        self.has_heard = False
         self._out = bytearray()
         self._peer_key = b""
+        self._peer_nonce = b""
         self._challenge: Challenge | None = None  # ours, once sent
         self._challenged_at = 0.0
         self._clock_offset_ms: int | None = None
@@ -132,7 +149,7 @@ class Exchange(ByteMachine[Authenticated]):
         """Take bytes of the peer's stream. ``now`` is in monotonic seconds, ``wall_ms`` in ms since 1970."""
         self.tick(now)
         self._in += data
-        self._heard = self._heard or bool(data)
+        self.has_heard = self.has_heard or bool(data)
         while not self._over and (body := self._next_frame(MAX_BODY)) is not None:
             self._step(decode(body), now, wall_ms)
         if self._over:
@@ -166,7 +183,7 @@ class Exchange(ByteMachine[Authenticated]):
         if self._refusal is not None:
             self._end(self._refusal)
             return
-        cause = "It may be overloaded; try again." if self._heard else f"It sent nothing at all. {self._STRANGER}"
+        cause = "It may be overloaded; try again." if self.has_heard else f"It sent nothing at all. {self._STRANGER}"
         self._fail(
             "timeout",
             f"{self._who} did not authenticate within {self._config.timeout:g} s: we waited for {self._state.value}. "
@@ -191,6 +208,7 @@ class Exchange(ByteMachine[Authenticated]):
     def _take_identity(self, hello: Hello, now: float, wall_ms: int) -> None:
         """Check a HELLO as far as possible without a signature. ``_identity_taken`` continues, perhaps later."""
         self._peer_key = hello.public_key
+        self.version = max(self.version, hello.version)
         if hello.name == self._config.name:
             self._fail(
                 "own_name",
@@ -302,10 +320,22 @@ class Exchange(ByteMachine[Authenticated]):
                 allowed_ms=allowed,
             )
             return False
-        own = self._config.public_key
-        text = signed_text(challenge.nonce, challenge.timestamp, own, self._binding)
+        self._peer_nonce = challenge.nonce
+        if challenge.nonce.startswith(MARK):
+            self.version = VERSION
+        text = self._text(self._OWN_ROLE, self._config.public_key, challenge)
         self._send(Response(self._config.sign(text)))
         return True
+
+    def _text(self, signer: Role, signer_key: bytes, answered: Challenge) -> bytes:
+        if self.version == OLD_VERSION:
+            return old_signed_text(answered, signer_key, self._binding)
+        assert self.peer is not None
+        parties = {
+            self._OWN_ROLE: Party(self._config.name, self._config.public_key, self._nonce),
+            self._PEER_ROLE: Party(self.peer, self._peer_key, self._peer_nonce),
+        }
+        return signed_text(signer, parties[Role.DIALER], parties[Role.ACCEPTOR], self._binding)
 
     def _verify(self, response: Response, now: float) -> bool:
         """Check the peer's signature of our challenge on this TLS connection. Return False after a failure."""
@@ -314,7 +344,7 @@ class Exchange(ByteMachine[Authenticated]):
             took = now - self._challenged_at
             self._fail("late_response", f"{self._who} took {took:.1f} s to sign our challenge. Try again.")
             return False
-        text = signed_text(self._nonce, self._challenge.timestamp, self._peer_key, self._binding)
+        text = self._text(self._PEER_ROLE, self._peer_key, self._challenge)
         if not is_signed(self._peer_key, response.signature, text):
             self._fail(
                 "signature_invalid",
@@ -331,7 +361,7 @@ class Exchange(ByteMachine[Authenticated]):
         verdict = self._check_pin(self.peer, self._peer_key)
         endorsed = self._endorsed if verdict.word == "mismatch" else ()
         first, own = verdict.word == "new", self._config.public_key
-        self._end(Authenticated(self.peer, self._peer_key, first, self._clock_offset_ms, endorsed, own))
+        self._end(Authenticated(self.peer, self._peer_key, first, self._clock_offset_ms, endorsed, own, self.version))
 
     def _send(self, frame: Frame) -> None:
         self._out += encode(frame)

@@ -1,9 +1,9 @@
 """The key exchange: two nodes prove their Ed25519 keys to each other before they send any Erlang byte.
 
-Each side sends a HELLO (name and public key) and a CHALLENGE (nonce and wall clock). Each side signs the other's
-challenge, its own key and the channel binding. The channel binding is the SHA-256 of the acceptor's TLS certificate, so
-a signature is useless on another connection. The acceptor ends the exchange with OK. The dialer must not write on other
-streams before it has read the OK.
+Each side sends a HELLO (name and public key) and a CHALLENGE (nonce and wall clock). Each side signs its role,
+both names, both keys, both nonces and the channel binding, which is the SHA-256 of the acceptor's TLS certificate. So a
+signature proves one role, between two names and keys, in one exchange. The acceptor ends the exchange with OK. The
+dialer must not write on other streams before it has read the OK.
 
 ::
 
@@ -12,6 +12,14 @@ streams before it has read the OK.
                      <-             HELLO, CHALLENGE         (or FAIL; or OK alone for a cookie-only peer)
     CHALLENGE, RESPONSE ->
                      <-             RESPONSE, OK             (or FAIL)
+
+That is version 3. In version 2, a node signs only the other's challenge, its own key and the binding. So what it signs
+as a dialer also passes as an acceptor's proof. An acceptor answers in the dialer's version, and a dialer tries version
+2 after a refusal of version 3.
+
+Nobody can force two nodes down to version 2. Our nonces begin with ``MARK``, and a peer whose nonce has the mark gets
+version 3, whatever the HELLOs say. Somebody in between could remove the mark. But a signature of version 2 covers the
+nonce, so it is then useless. TLS 1.3 guards against downgrades in the same way (RFC 8446, section 4.1.3).
 
 A node that changed its key endorses the new key with the old one (``auth.endorsement``). It can't send the endorsement
 at once, because an Erlang node would not understand it. A node that sees another key than the pinned one therefore
@@ -29,9 +37,9 @@ The tables ``_MOVES`` of the two roles list the legal messages in each state. Al
 Erlang library, byte for byte. We differ from it in these rules:
 
 * The name in HELLO must be the name that we dialled, and the driver compares it with the name in the distribution
-  handshake. The Erlang library accepts any name, so the owner of one accepted key can take any name there.
+  handshake. The Erlang library 0.1.0 accepts any name, so the owner of one accepted key can take any name there.
 * We refuse a peer that presents our own name or our own public key. The acceptor signs challenges before it has seen a
-  valid signature. A stranger could therefore send the acceptor's own challenge back, and use the answer as proof.
+  valid signature. In version 2, a stranger could send the acceptor's own challenge back, and use the answer as proof.
 * The acceptor sends a FAIL with each refusal. The Erlang library does so for three reasons, and else just closes.
 * A dialer that sees a wrong key sends a FAIL, so that the acceptor learns the reason. The Erlang library just closes.
 * We check the pin again at the end, so that only one of two simultaneous first contacts can succeed.
@@ -45,7 +53,7 @@ from typing import Any, ClassVar
 
 from barrel_p2p.auth.exchange import WIRE_REASON, AuthConfig, Authenticated, Exchange, Moves, State
 from barrel_p2p.auth.fingerprint import PinVerdict
-from barrel_p2p.auth.wire import Challenge, Endorse, Fail, Hello, Ok, Response
+from barrel_p2p.auth.wire import VERSION, Challenge, Endorse, Fail, Hello, Ok, Response, Role
 from barrel_p2p.term.node_name import matches_any
 from barrel_p2p.term.types import Atom
 
@@ -59,8 +67,10 @@ class AuthDialer(Exchange):
         nonce: 32 fresh random bytes.
         now: Monotonic seconds.
         check_pin: Returns the trust store's verdict on a name and a public key.
+        version: For our HELLO.
     """
 
+    _OWN_ROLE, _PEER_ROLE = Role.DIALER, Role.ACCEPTOR
     _MOVES: ClassVar[Moves] = {
         State.WAIT_HELLO: {Hello: "_on_hello", Ok: "_on_early_ok", Fail: "_on_early_fail"},
         State.WAIT_ENDORSEMENT: {Challenge: "_hold_challenge", Endorse: "_on_endorse", Fail: "_on_fail"},
@@ -78,11 +88,13 @@ class AuthDialer(Exchange):
         nonce: bytes,
         now: float,
         check_pin: Callable[[Atom, bytes], PinVerdict],
+        version: int = VERSION,
     ) -> None:
         super().__init__(config, binding=binding, nonce=nonce, now=now, check_pin=check_pin)
         self.peer: Atom = peer
+        self.version = version
         self._held: Challenge | None = None  # came while we waited for an endorsement
-        self._send(Hello(config.name, config.public_key))
+        self._send(Hello(config.name, config.public_key, version))
 
     def _on_hello(self, hello: Hello, now: float, wall_ms: int) -> None:
         if hello.name != self.peer:
@@ -127,7 +139,7 @@ class AuthDialer(Exchange):
                 f"node.keys.unpin({str(self.peer)!r}).",
             )
         elif matches_any(self._config.cookie_only, self.peer):
-            self._end(Authenticated(self.peer, None))
+            self._end(Authenticated(self.peer, None, version=self.version))
         else:
             self._fail(
                 "unexpected_auth_ok",
@@ -154,6 +166,7 @@ class AuthAcceptor(Exchange):
         check_pin: Returns the trust store's verdict on a name and a public key.
     """
 
+    _OWN_ROLE, _PEER_ROLE = Role.ACCEPTOR, Role.DIALER
     _MOVES: ClassVar[Moves] = {
         State.WAIT_HELLO: {Hello: "_on_hello"},
         State.WAIT_ENDORSEMENT: {Endorse: "_on_endorse"},
@@ -166,12 +179,12 @@ class AuthAcceptor(Exchange):
         is_listed = hello.name != self._config.name and matches_any(self._config.cookie_only, hello.name)
         if is_listed and not self._is_pinned(hello.name):
             self._send(Ok())
-            self._end(Authenticated(hello.name, None))
+            self._end(Authenticated(hello.name, None, version=hello.version))
         else:
             self._take_identity(hello, now, wall_ms)
 
     def _identity_taken(self, now: float, wall_ms: int) -> None:
-        self._send(Hello(self._config.name, self._config.public_key))
+        self._send(Hello(self._config.name, self._config.public_key, self.version))
         self._send_challenge(now, wall_ms)
         self._state = State.WAIT_CHALLENGE
 

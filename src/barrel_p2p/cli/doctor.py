@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import argparse
 import time
+from collections.abc import Sequence
 from typing import Any
 
 from barrel_p2p import AuthError, ConfigError, HandshakeError, NotConnected, PeerInfo
 from barrel_p2p.auth.fingerprint import fingerprint
+from barrel_p2p.auth.wire import OLD_VERSION, VERSION
 from barrel_p2p.cli.advice import Advice, advise, with_commands
 from barrel_p2p.cli.arguments import Parser
 from barrel_p2p.cli.checklist import Checklist
@@ -199,7 +201,7 @@ class Examination:
     def _connected(self, info: PeerInfo) -> None:
         self._transport_passed()
         if "key" in self.steps:
-            self._key_passed(info.public_key, info.first_contact, stored=True)
+            self._key_passed(info.public_key, info.first_contact, stored=True, remarks=self._version_remarks(info))
             self._clock_passed(info.clock_offset_ms)
         self.list.passed("name", f"{self.target} accepts us as {self.node.name}")
         lacking = explain(DEFAULT & ~info.flags & ~Flags.PYTHON & ~Flags.PUBLISHED)
@@ -213,18 +215,29 @@ class Examination:
         remarks = ["It is the public default. Set your own cookie on all nodes."] if public else []
         self.list.passed("cookie", "the same on both sides", remarks)
 
-    def _key_passed(self, key: bytes | None, first_contact: bool, *, stored: bool) -> None:
+    def _version_remarks(self, info: PeerInfo) -> list[str]:
+        channel = self.node._kernel.channel(self.target)
+        if channel is None or info.public_key is None:
+            return []
+        remarks = [f"The key exchange has version {channel.auth_version}."]
+        if channel.auth_version == OLD_VERSION:
+            remarks.append(f"Its signatures can be relayed. Upgrade {self.target} to get version {VERSION}.")
+        return remarks
+
+    def _key_passed(self, key: bytes | None, first_contact: bool, *, stored: bool, remarks: Sequence[str] = ()) -> None:
         if key is None:
-            self.list.passed("key", "not needed: both sides list each other in cookie_only_nodes")
+            text = "not needed: both sides list each other in cookie_only_nodes"
         elif first_contact and not stored:
-            self.list.passed("key", f"{fingerprint(key)}, not seen before, not pinned because the connection failed")
+            text = f"{fingerprint(key)}, not seen before, not pinned because the connection failed"
         elif first_contact:
-            remarks = ["Compare it with what the node printed at start-up, or `barrel keys show --data-dir ...` there."]
-            self.list.passed("key", f"{fingerprint(key)}, first seen and pinned now", remarks)
+            text = f"{fingerprint(key)}, first seen and pinned now"
+            compare = "Compare it with what the node printed at start-up, or `barrel keys show --data-dir ...` there."
+            remarks = [compare, *remarks]
         elif self.node.keys.pins.get(self.target, key) != key:
-            self.list.passed("key", f"{fingerprint(key)}, as in its directory")
+            text = f"{fingerprint(key)}, as in its directory"
         else:
-            self.list.passed("key", f"{fingerprint(key)}, as pinned")
+            text = f"{fingerprint(key)}, as pinned"
+        self.list.passed("key", text, remarks)
 
     def _clock_passed(self, offset: int | None) -> None:
         if offset is None:

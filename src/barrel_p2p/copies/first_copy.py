@@ -30,6 +30,7 @@ from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.replica import ANTI_ENTROPY_S
 from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
+from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.start")
@@ -67,6 +68,8 @@ class FirstCopy(PeerListener, NodeService):
         self._asking: asyncio.Task[None] | None = None  # for the copies of all members
         self._has_met_erlang_first: bool | None = None  # None until the first channel
         self._delays_readiness = False
+        self._view_changed = asyncio.Event()
+        overlay.listen(lambda _: self._view_changed.set())
         context.listen(self)
         membership.watch(self._peer_changed)
         joining.status.watch(self._status_changed)
@@ -133,6 +136,8 @@ class FirstCopy(PeerListener, NodeService):
 
     async def _copy(self) -> None:
         """A new replica pulls from its neighbours by itself. They may be newcomers too, and so have only a part."""
+        # The leases of an Erlang contact can overtake the reply that makes it a neighbour.
+        await wait_until(lambda: not self._overlay.is_joining, self._view_changed)
         replicas = [replica for _, replica in self._tables]
         for replica in replicas:
             await replica.filled.wait()

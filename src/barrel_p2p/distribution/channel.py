@@ -336,6 +336,11 @@ class Channel:
         return None if self.proven is None else self.proven.public_key
 
     @property
+    def auth_version(self) -> int | None:
+        """The version of the key exchange, which tells the Erlang library 0.1.0 from later ones. None over TCP."""
+        return None if self.proven is None else self.proven.version
+
+    @property
     def busy_time(self) -> float:
         """For how many seconds the channel was busy in total."""
         return self._busy_time + (0.0 if self._busy_since is None else time.monotonic() - self._busy_since)

@@ -1,15 +1,15 @@
 """Asks Erlang peers now and then whether they still have the channel.
 
 QUIC shows that a host and its process live, but not that the channel does. An Erlang node may drop a channel
-(``disconnect_node``, its connection GC, a crash of its controller) and leave the QUIC connection open. Its QUIC stack
-then goes on acknowledging and pinging, and throws away the data. Silence proves nothing either, because the peer sends
-no ticks while QUIC packets flow.
+(``disconnect_node``, its connection GC, a crash of its controller) and leave the QUIC connection open (Erlang-0.1.0).
+Its QUIC stack then goes on acknowledging and pinging, and throws away the data. Silence proves nothing either, because
+the peer sends no ticks while QUIC packets flow.
 
 The question is a monitor on a name that nobody has. The VM itself answers it with ``noproc``, even if all processes are
 busy. Python peers close their connections and are not asked.
 
-The same check ends a connection before it becomes useless. Erlang's QUIC can't read packets after the second update of
-our keys, and quinn starts that update before 2**23 packets.
+The same check ends a connection before it becomes useless. The same version can't read packets after the second update
+of our keys, and quinn starts that update before 2**23 packets. Later versions keep their connections.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import logging
 
+from barrel_p2p.auth.wire import OLD_VERSION
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.control import Op
 from barrel_p2p.distribution.flags import Flags
@@ -53,7 +54,7 @@ class ErlangKeepalive:
         if channel.connection.closed:
             return
         stats = channel.connection.stats()
-        if stats.get("packets_sent", 0) > MAX_PACKETS:
+        if channel.auth_version == OLD_VERSION and stats.get("packets_sent", 0) > MAX_PACKETS:
             text = f"the connection to {channel.name} is used up (its keys can't be renewed again); the next one is new"
             self._close(text)
             return

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
+from contextvars import Context
 from typing import Any
 
 from barrel_p2p.distribution.channel import Channel, Urgency
@@ -19,6 +20,7 @@ from barrel_p2p.metrics.instruments import JOINED, LEFT, PEER_DOWN, PEER_UP, PEN
 from barrel_p2p.net.discovery.contacts import Contacts
 from barrel_p2p.options import Address
 from barrel_p2p.overlay.broadcast import BroadcastDriver, TagPolicy
+from barrel_p2p.overlay.erlang_broadcasts import EVENT, follow
 from barrel_p2p.overlay.hyparview import events
 from barrel_p2p.overlay.hyparview.machine import HyParView
 from barrel_p2p.overlay.hyparview.wire import PROCESS, HyParViewWire, port_of_sender
@@ -28,12 +30,11 @@ from barrel_p2p.support.bounded import put_newest
 from barrel_p2p.support.futures import waiting_in
 from barrel_p2p.support.machine import TimerFired
 from barrel_p2p.support.shown import Shown
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.tasks import Tasks, start_task
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.membership")
 
-EVENT = Atom("barrel_p2p_event")
 DEPARTURES = Atom("barrel_p2p_departures")  # the tag under which a member that leaves broadcasts its name
 STARTING_S = 10.0  # Nodes that start together are up within this time.
 MAX_FOUND = 4096  # contacts whose addresses are remembered; 64 full answers of DNS
@@ -72,6 +73,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         self._contacted: list[Atom] = []
         self._look_up: asyncio.Task[None] | None = None
         self._extra_look_up: asyncio.Task[None] | None = None
+        self._following = Tasks(kernel.runtime.loop)
         self._contact_watchers: list[Callable[[Sequence[Atom]], None]] = []
         self.broadcasts = BroadcastDriver(kernel, self, self._machine.is_silent)
         self._departure_watchers: list[Callable[[Atom], None]] = []
@@ -157,6 +159,7 @@ class Overlay(PeerDriver, PeerListener, NodeService):
         for look_up in (self._look_up, self._extra_look_up):
             if look_up is not None:
                 look_up.cancel()
+        self._following.cancel()
         self._settle(NotConnected(f"{self._name} stops"))
         self.broadcasts.stop()
         self.idle.stop()
@@ -167,6 +170,11 @@ class Overlay(PeerDriver, PeerListener, NodeService):
     def active(self) -> list[Atom]:
         """The active view: the responsive members among the neighbours."""
         return [Atom(peer) for peer in self._machine.active]
+
+    @property
+    def is_joining(self) -> bool:
+        """Whether a contact is being asked for the first place. The listeners hear how that ends."""
+        return self._machine.is_joining
 
     @property
     def has_room(self) -> bool:
@@ -313,12 +321,8 @@ class Overlay(PeerDriver, PeerListener, NodeService):
                 for listener in self._listeners:
                     listener(what)
                 self._notify(what)
-            case events.WarnOfFullView(peer):
-                text = (
-                    "the Erlang node %s has no room for another neighbour. This client works without a place, but that "
-                    "node won't notice its end. Add a Python member to the cluster, and list it in contact_nodes"
-                )
-                log.warning(text, peer, extra={"peer": peer})
+            case events.Follow(peer):
+                self._following.start(follow(self._context, Atom(peer)), Context())
             case events.Connect(peer):
                 self._context.dial(Atom(peer), PROCESS)
             case events.Release(peer, close=True):

@@ -264,10 +264,11 @@ class ErlangMembership:
 
 
 class ErlangBroadcast:
-    """Plumtree, as the Erlang library runs it."""
+    """Plumtree, as the Erlang library runs it. Only its version 0.1.0 ``serves_strangers``."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, *, serves_strangers: bool = True) -> None:
         self.name = name
+        self.serves_strangers = serves_strangers
         self.eager: dict[str, None] = {}
         self.lazy: dict[str, None] = {}
         self.received: dict[bytes, broadcast.Gossip] = {}
@@ -303,21 +304,24 @@ class ErlangBroadcast:
                     self._send(peer, broadcast.Prune())
                 else:
                     self._take(message, peer)
-                    self.lazy.pop(peer, None)
-                    self.eager[peer] = None  # even a stranger
+                    self._make_eager(peer)
             case broadcast.IHave(id):
                 if id not in self.received and id not in self.pending:
                     self.pending[id] = (peer, now + 1.0)
                     self.out.append(broadcast.StartTimer("graft", min(at for _, at in self.pending.values())))
             case broadcast.Graft(id):
-                self.lazy.pop(peer, None)
-                self.eager[peer] = None
+                self._make_eager(peer)
                 if id in self.received:
                     self._send(peer, self.received[id])
             case broadcast.Prune():
                 if peer in self.eager:
                     del self.eager[peer]
                     self.lazy[peer] = None
+
+    def _make_eager(self, peer: str) -> None:
+        if self.serves_strangers or peer in self.lazy:
+            self.lazy.pop(peer, None)
+            self.eager[peer] = None
 
     def _take(self, gossip: broadcast.Gossip, peer: str | None) -> None:
         self.received[gossip.id] = gossip

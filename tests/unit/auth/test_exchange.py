@@ -8,7 +8,7 @@ import pytest
 
 from barrel_p2p.auth.exchange import AuthConfig, Authenticated
 from barrel_p2p.auth.fingerprint import PinVerdict, fingerprint
-from barrel_p2p.auth.wire import Challenge, Fail, Hello, Ok, Response, decode, encode, signed_text
+from barrel_p2p.auth.wire import Challenge, Fail, Hello, Ok, Response, decode, encode, old_signed_text
 from barrel_p2p.net.byte_machine import Failed, NeedData
 from barrel_p2p.term.types import Atom
 from harness.distribution.pairs import (
@@ -74,10 +74,10 @@ def test_the_order_of_frames_is_the_erlang_librarys() -> None:
 def test_a_dialer_may_send_its_challenge_early() -> None:
     """The acceptor of the Erlang library reads from a buffer and accepts that, and so does ours."""
     bob = acceptor(config(BOB, BOB_KEYS))
-    early = encode(Hello(ALICE, ALICE_KEYS.public)) + encode(Challenge(b"\x07" * 32, WALL))
+    early = encode(Hello(ALICE, ALICE_KEYS.public, version=2)) + encode(Challenge(b"\x07" * 32, WALL))
     bob.receive_data(early, now=0, wall_ms=WALL)
     _, challenge, _ = frames(bob.data_to_send())
-    text = signed_text(challenge.nonce, challenge.timestamp, ALICE_KEYS.public, BINDING)
+    text = old_signed_text(challenge, ALICE_KEYS.public, BINDING)
     bob.receive_data(encode(Response(ALICE_KEYS.sign(text))) + b"whatever", now=0, wall_ms=WALL)
     assert events_of(bob) == [Authenticated(ALICE, ALICE_KEYS.public, True)]
 

@@ -191,8 +191,9 @@ class Carrier(ABC):
         """The refusal may be the node's own answer, so a silent address must not hold it back for long."""
         failure = NotConnected(f"no further address of {attempt.name} answers", "no_answer")
         for index, address in enumerate(untried):
+            has_answered = address in attempt.old_addresses
             try:
-                async with asyncio.timeout(FURTHER_ADDRESS_S):
+                async with asyncio.timeout(None if has_answered else FURTHER_ADDRESS_S):
                     reached = await self._connect_to_any(attempt, [address])
             except TimeoutError:
                 continue

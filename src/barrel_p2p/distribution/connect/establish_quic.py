@@ -17,16 +17,18 @@ from typing import Any
 
 from msgspec import structs
 
-from barrel_p2p.auth.exchange import AuthConfig, Authenticated
+from barrel_p2p.auth.exchange import CLOSES, AuthConfig, Authenticated
 from barrel_p2p.auth.fingerprint import fingerprint
 from barrel_p2p.auth.pin_writer import PinWriter
 from barrel_p2p.auth.roles import AuthAcceptor, AuthDialer
+from barrel_p2p.auth.wire import OLD_VERSION, VERSION
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.establish import (
     CONTROL_STREAM,
     Accepting,
     Dialing,
     Establishing,
+    MayBeOld,
     Settings,
     Yielded,
     log,
@@ -45,6 +47,7 @@ from barrel_p2p.term.types import Atom
 
 DIALER_AUTH_STREAM = 2
 ACCEPTOR_AUTH_STREAM = 3
+UNSUPPORTED = "unsupported_version"
 
 
 class QuicSettings(Settings, frozen=True):
@@ -185,6 +188,13 @@ class _KeyExchange(Establishing):
 
 
 class QuicDialing(_KeyExchange, Dialing):
+    """Dials with version 3 of the key exchange, or with version 2 if the address has refused that.
+
+    A node of 0.14.0 says that it lacks version 3. The Erlang library 0.1.0 closes without a word.
+    """
+
+    _close: CloseReason | None = None
+
     def _new_exchange(self, *, binding: bytes, nonce: bytes, now: float) -> AuthDialer:
         return AuthDialer(
             self._settings.auth,
@@ -193,7 +203,38 @@ class QuicDialing(_KeyExchange, Dialing):
             nonce=nonce,
             now=now,
             check_pin=self._settings.pins.verdict,
+            version=OLD_VERSION if self._is_second_dial else VERSION,
         )
+
+    @property
+    def _is_second_dial(self) -> bool:
+        return self._attempt.address in self._attempt.old_addresses
+
+    def closed(self, reason: CloseReason) -> None:
+        self._close = reason
+        super().closed(reason)
+
+    def _error(self, event: Failed) -> BarrelError:
+        error = super()._error(event)
+        is_about_version = self._says_unsupported(event)
+        if self._is_second_dial:
+            if self._auth.has_heard and not is_about_version:
+                self._attempt.first_fault = None  # The peer speaks version 2, so that was about the version.
+        elif isinstance(error, AuthError) and (is_about_version or self._has_closed_without_word()):
+            return MayBeOld(None if is_about_version else error)
+        return error
+
+    def _says_unsupported(self, event: Failed) -> bool:
+        """The close repeats the word of the FAIL, which it may overtake."""
+        return event.reason == f"rejected:{UNSUPPORTED}" or (
+            self._close is not None and self._close.text == UNSUPPORTED
+        )
+
+    def _has_closed_without_word(self) -> bool:
+        """A connection that times out, or whose port is gone, wasn't closed by the peer."""
+        if self._close is None or self._auth.has_heard:
+            return False
+        return self._close.kind in ("application", "transport") and self._close.text not in CLOSES
 
 
 class QuicAccepting(_KeyExchange, Accepting):
@@ -203,7 +244,7 @@ class QuicAccepting(_KeyExchange, Accepting):
         )
 
     def give_way(self) -> None:
-        """Close the connection. An Erlang dialer that reads ``nok`` over QUIC hangs for good."""
+        """Close the connection. An Erlang dialer that reads ``nok`` over QUIC hangs for good (Erlang-0.1.0)."""
         self._end(Yielded("this node's own connection to the peer goes on"))
 
 

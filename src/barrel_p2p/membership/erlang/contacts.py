@@ -1,6 +1,7 @@
 """Warns of Erlang members that know only Python nodes.
 
-Introducing them would be worse: two nodes of the Erlang library that dial each other at once can hang.
+Introducing them would be worse: two nodes of the Erlang library that dial each other at once can hang
+(Erlang-0.1.0).
 """
 
 from __future__ import annotations

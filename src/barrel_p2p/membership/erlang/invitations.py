@@ -1,4 +1,4 @@
-"""Keeps nodes of the Erlang library in the overlay.
+"""Keeps nodes of the Erlang library in the overlay (Erlang-0.1.0).
 
 Such a node can't replace a neighbour, so a rolling restart of the Python nodes could cut it off for good. Each member
 has a channel to it, and offers it a free place at once. A shuffle would bring its name too late for the next restart.

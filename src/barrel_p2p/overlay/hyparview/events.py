@@ -205,7 +205,7 @@ class JoinFailed(Struct, frozen=True):
 
 
 class Left(Struct, frozen=True):
-    """This node has left, and the active view is empty. As in the Erlang library, there is no ``PeerDown``."""
+    """This node has left, and the active view is empty. No ``PeerDown`` comes with it."""
 
 
 Notification = PeerUp | PeerDown | PeerLingers | JoinFailed | Left
@@ -242,10 +242,10 @@ class Notify(Struct, frozen=True):
     event: Notification
 
 
-class WarnOfFullView(Struct, frozen=True):
-    """This client follows an Erlang node that has no place for it."""
+class Follow(Struct, frozen=True):
+    """Get the broadcasts of the Erlang node ``peer``, which has no place for this client."""
 
     peer: str
 
 
-Action = Connect | Send | Release | WarnOfFullView | StartTimer | StopTimer | Notify
+Action = Connect | Send | Release | Follow | StartTimer | StopTimer | Notify

@@ -15,6 +15,7 @@ from barrel_p2p.overlay.hyparview.events import (
     Disconnect,
     DownReason,
     Event,
+    Follow,
     Join,
     JoinFailed,
     Kind,
@@ -28,7 +29,6 @@ from barrel_p2p.overlay.hyparview.events import (
     Send,
     Shuffle,
     ShuffleReply,
-    WarnOfFullView,
 )
 from barrel_p2p.overlay.hyparview.pace import Pace
 from barrel_p2p.overlay.hyparview.passive import MAX_BACKOFF, LostNeighbours, PassiveView, one_of, some_of
@@ -121,6 +121,11 @@ class Links(TableMachine[Event, Action]):
         """Whether the membership uses the channel to ``peer``."""
         return self._is_linked(peer) or peer in self._pending or peer in self._lingering
 
+    @property
+    def is_joining(self) -> bool:
+        """Whether a contact is being asked, while this node has no neighbour."""
+        return not self._active and any(pending.purpose == "join" for pending in self._pending.values())
+
     def _is_linked(self, peer: str) -> bool:
         return peer in self._active or peer in self._leaves
 
@@ -208,7 +213,7 @@ class Links(TableMachine[Event, Action]):
             self._wake_at("pending", pending.deadline)
             self._ask_for_names(peer)
         elif self._is_client:  # rule 11
-            self._out.append(WarnOfFullView(peer))
+            self._out.append(Follow(peer))
             self._add(peer)
         elif not channel.joined:
             channel.joined = True

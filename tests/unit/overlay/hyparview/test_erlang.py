@@ -6,6 +6,7 @@ import pytest
 
 from barrel_p2p.overlay.hyparview.events import (
     Disconnect,
+    Follow,
     ForwardJoin,
     Join,
     JoinFailed,
@@ -20,7 +21,6 @@ from barrel_p2p.overlay.hyparview.events import (
     Shuffle,
     ShuffleReply,
     TrafficSeen,
-    WarnOfFullView,
 )
 from harness.overlay.membership import Node, full
 
@@ -359,7 +359,7 @@ def test_11_a_client_sends_no_join_to_a_full_contact() -> None:
     while not node.active:
         node.fire("pending")
         assert Join() not in node.sent("c")
-    assert WarnOfFullView(full("c")) in node.actions
+    assert Follow(full("c")) in node.actions
 
 
 @pytest.mark.parametrize("has_python", [True, False])
