@@ -45,8 +45,9 @@ neighbours that it chose itself, and those that have been neighbours for a minut
 hour, and at once if it chose none of its neighbours. Names that others tell are dialled once a second after many
 failures.
 
-Erlang nodes. If a node of the Erlang library replaces a lost neighbour, its membership crashes and forgets both views.
-So we never give it a reason to, and don't rely on its views. Comments and tests use the numbers of these rules:
+Erlang nodes. If a node of the Erlang library 0.1.0 replaces a lost neighbour, its membership crashes and forgets both
+views. So we never give it a reason to, and don't rely on its views. The rules 1, 5, 6, 10 and 12 and the lingering are
+only for that (Erlang-0.1.0). Later versions get the same treatment. Comments and tests use the numbers of the rules:
 
 1. To join, ask with NEIGHBOR ``low``. If the contact is full, ask it for names, and then ask those nodes. If all that
    fails, send JOIN, for which the contact drops a neighbour. Send it once per channel.
@@ -64,7 +65,7 @@ So we never give it a reason to, and don't rely on its views. Comments and tests
     two Erlang nodes dial each other at the same moment, one of them hangs for good. A shuffle that repeats our name
     gets as many names in return.
 11. It takes a client for a member. So a client asks for a place only if it finds no Python member, and never sends
-    JOIN. If its contact is full, the link stays one-sided: an Erlang node sends its broadcasts to anybody who asks.
+    JOIN. If its contact is full, the link stays one-sided, and the client only follows the contact's broadcasts.
 12. It can't replace its last neighbour. So ask an isolated Erlang node as if its walk had ended here. Any member can
     pretend to be isolated, and gains no more by that than by a walk.
 """
@@ -279,9 +280,10 @@ class HyParView(Links):
             self._reply_after_leaving(peer, message)
 
     def _reply_after_leaving(self, peer: str, message: Message) -> None:
+        takes_us_for_neighbour = isinstance(message, Join | Shuffle) or message == NeighborReply(True)
         if isinstance(message, Neighbor):
             self._send(peer, NeighborReply(False))  # rule 7
-        elif isinstance(message, Join | Shuffle) and self._channels[peer].kind == "python":
+        elif takes_us_for_neighbour and self._channels[peer].kind == "python":
             self._send(peer, Disconnect())
 
     def _join(self, peer: str, message: Join) -> None:
