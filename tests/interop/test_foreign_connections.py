@@ -183,7 +183,10 @@ async def test_a_dialer_that_stalls_is_let_go_of(
 @pytest.mark.slow
 @pytest.mark.parametrize("message", ["hello", "challenge", "response", "ok", "status", "dist_challenge", "ack"])
 async def test_an_acceptor_that_stalls_is_given_up(tmp_path: Path, message: str) -> None:
-    async with as_alice(tmp_path) as alice, ForeignNode(GREATER, cookie=COOKIE, instead={message: b""}) as erl:
+    async with (
+        as_alice(tmp_path) as alice,
+        ForeignNode(GREATER, cookie=COOKIE, is_current=True, instead={message: b""}) as erl,
+    ):
         connecting = asyncio.create_task(alice.connect(erl.name, await erl.listen()))
         await until(lambda: any(wire.mute for wire in erl._wires))
         # The time runs out only now. A short timeout could strike at an earlier step.
