@@ -20,7 +20,7 @@ from barrel_p2p._native import holds_only
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.support.attributes import slots_of
 from barrel_p2p.term import attrs_classes, changes, models, plain_classes, unions, versions
-from barrel_p2p.term.hints import enum_collections, enum_fields, signature_of, text_fields
+from barrel_p2p.term.hints import enum_fields, signature_of, text_fields
 from barrel_p2p.term.texts import as_text, text_if_valid
 from barrel_p2p.term.types import STRUCT, Atom
 
@@ -48,6 +48,10 @@ integer_names: Final[set[bytes]] = set()  # the names of the registered subclass
 with_renames: Final[set[type]] = set()  # the classes of which a struct has stayed a dict, for a renamed field
 _without_fields: Final[set[type]] = set()  # the classes that were no plain data when they were registered
 _unsearched: Final[list[type]] = []  # registered models, whose fields may name further models
+
+#: The converters for the fields of a class that have enums within them. ``enum_fields`` puts the function here, because
+#: the converters need this module.
+enum_converters: Callable[[type], dict[str, Callable[[Any], Any]]]
 
 
 def sendable(name: str, *, dump: Dump | None = None, load: Load | None = None) -> Callable[[Kind], Kind]:
@@ -313,14 +317,13 @@ def _with_members(kind: type, attributes: dict[str, Any]) -> dict[str, Any]:
     for name, members in members_of_fields(kind).items():
         if name in attributes:
             attributes[name] = _member(members, attributes[name])
-    return _with_members_in(kind, attributes, (list, tuple, set, frozenset))
+    return _with_inner_members(kind, attributes)
 
 
-def _with_members_in(kind: type, attributes: dict[str, Any], collections: tuple[type, ...]) -> dict[str, Any]:
-    for name, members in members_of_collections(kind).items():
-        items: Any = attributes.get(name)
-        if type(items) in collections:
-            attributes[name] = type(items)([_member(members, item) for item in items])
+def _with_inner_members(kind: type, attributes: dict[str, Any]) -> dict[str, Any]:
+    for name, convert in enum_converters(kind).items():  # noqa: F821 - ``enum_fields`` sets it
+        if name in attributes:
+            attributes[name] = convert(attributes[name])
     return attributes
 
 
@@ -335,19 +338,9 @@ def members_of_fields(kind: type) -> dict[str, dict[Any, enum.Enum]]:
 
     A registered enum is left out. Its members travel as structs, so a member would change the bytes of a plain value.
     """
-    return _members_by_value(enum_fields(kind))
-
-
-@functools.lru_cache(1024)
-def members_of_collections(kind: type) -> dict[str, dict[Any, enum.Enum]]:
-    """Likewise, for each field that is a list, a set or a tuple of such an enum."""
-    return _members_by_value(enum_collections(kind))
-
-
-def _members_by_value(enums: dict[str, Any]) -> dict[str, dict[Any, enum.Enum]]:
     return {
         name: {str.__str__(each) if isinstance(each, str) else int.__int__(each): each for each in members}
-        for name, members in enums.items()
+        for name, members in enum_fields(kind).items()
         if members not in written
     }
 
@@ -367,7 +360,7 @@ def _msgspec_struct(kind: Any) -> tuple[Dump, Load]:
 
     def load(attributes: dict[str, Any]) -> Any:
         _decode_texts(attributes, texts)
-        return kind(**_with_members_in(kind, attributes, (set, frozenset)))  # Other members travel with their class.
+        return kind(**_with_inner_members(kind, attributes))
 
     return dump, load
 

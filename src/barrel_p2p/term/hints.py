@@ -12,17 +12,19 @@ import dataclasses
 import enum
 import inspect
 import sys
-from collections.abc import Callable, Collection, Iterable, Sequence, Set
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
-from types import NoneType, UnionType
+from types import GenericAlias, NoneType, UnionType
 from typing import (
     Annotated,
     Any,
     Final,
     ForwardRef,
     Literal,
+    NotRequired,
     Optional,
+    Required,
     TypeVar,
     Union,
     get_args,
@@ -33,7 +35,7 @@ from typing import (
 from barrel_p2p.term import models
 
 _TEXTS: Final = (str, "str", str | None, "str | None", "Optional[str]")
-_COLLECTIONS: Final = (list, tuple, set, frozenset, Sequence, Set, Collection, Iterable)
+_MAX_REPETITIONS: Final = 4  # of an alias within itself
 _UNEVALUATED: Final[dict[str, Any]] = {}
 _AS_SOURCE: Final[dict[str, Any]] = {}
 if sys.version_info >= (3, 14):
@@ -163,98 +165,73 @@ def erased_fields(kind: type) -> frozenset[str]:
 
 
 def enum_fields(kind: Any) -> dict[str, Any]:
-    """The fields whose annotation is one ``StrEnum`` or ``IntEnum``, perhaps with None.
+    """The fields whose annotation is one ``StrEnum`` or ``IntEnum``, perhaps with None."""
+    found = {}
+    for name, annotation in looked_up_hints(kind).items():
+        kinds = {each for each, _ in alternatives(annotation)} - {NoneType}
+        if len(kinds) == 1 and is_plain_enum(only := kinds.pop()):
+            found[name] = only
+    return found
 
-    A peer can name the class, so the names of an annotation in quotes are only looked up.
+
+def is_plain_enum(kind: Any) -> bool:
+    return isinstance(kind, enum.EnumType) and issubclass(kind, (str, int)) and not issubclass(kind, enum.Flag)
+
+
+def looked_up_hints(kind: Any) -> dict[str, Any]:
+    """The annotations of a class that a peer may have named, so that none of the program's expressions may run.
+
+    The names of an annotation in quotes are only looked up. ``object`` stands for each part that is more than that.
     """
-    return _with_one_enum(kind, _classes_in)
-
-
-def enum_collections(kind: Any) -> dict[str, Any]:
-    """Likewise, the fields that are a list, a set or a tuple of one such enum."""
-    return _with_one_enum(kind, _items_in)
-
-
-def _with_one_enum(kind: Any, find_classes: Callable[[Any, dict[str, Any]], list[Any]]) -> dict[str, Any]:
-    allowed = {}
+    hints = {}
     for base in reversed(kind.__mro__):
         if dataclasses.is_dataclass(kind) and "__dataclass_fields__" not in vars(base):
             continue
         names = _globals_of(base) | {name: part for name, part in vars(base).items() if isinstance(part, type)}
         for name, annotation in annotations_of(base).items():
-            allowed[name] = set(find_classes(annotation, names)) - {NoneType}
-    return {name: each for name, kinds in allowed.items() for each in kinds if len(kinds) == 1 and _is_plain_enum(each)}
+            try:
+                hints[name] = _unquoted(annotation, names, ())
+            except (SyntaxError, RecursionError, TypeError, ValueError):  # An annotation may be any text or value.
+                hints[name] = object
+    return hints
 
 
-def _is_plain_enum(kind: Any) -> bool:
-    return isinstance(kind, enum.EnumType) and issubclass(kind, (str, int)) and not issubclass(kind, enum.Flag)
-
-
-def _classes_in(annotation: Any, names: dict[str, Any]) -> list[Any]:
-    """The classes that an annotation allows, with ``object`` for each part that is more than a name."""
+def _unquoted(annotation: Any, names: dict[str, Any], open_texts: tuple[str, ...]) -> Any:
+    """``open_texts`` are the quotes around this part. An alias may contain itself."""
     if isinstance(annotation, (str, ForwardRef)):
-        return _in_quotes(annotation, names, _classes_in_source)
-    if get_origin(annotation) in (Union, UnionType):
-        return [each for member in get_args(annotation) for each in _classes_in(member, names)]
-    return [kind for kind, _ in alternatives(annotation)]
+        text = annotation if isinstance(annotation, str) else annotation.__forward_arg__
+        if open_texts.count(text) >= _MAX_REPETITIONS or len(open_texts) >= 2 * _MAX_REPETITIONS:
+            return object
+        return _unquoted(_of_source(ast.parse(text, mode="eval").body, names), names, (*open_texts, text))
+    origin, arguments = get_origin(annotation), get_args(annotation)
+    if origin is None or origin is Literal:
+        return annotation
+    parts = arguments[:1] if origin is Annotated else arguments
+    return _subscripted(origin, [_unquoted(part, names, open_texts) for part in parts])
 
 
-def _in_quotes(annotation: str | ForwardRef, names: dict[str, Any], find: Callable[..., list[Any]]) -> list[Any]:
-    text = annotation if isinstance(annotation, str) else annotation.__forward_arg__
-    try:
-        return find(ast.parse(text, mode="eval").body, names)
-    except (SyntaxError, RecursionError):  # any text, or an alias that stands for itself
-        return [object]
-
-
-def _classes_in_source(source: ast.expr, names: dict[str, Any]) -> list[Any]:
+def _of_source(source: ast.expr, names: dict[str, Any]) -> Any:
     match source:
         case ast.Constant(value):
-            return _classes_in(value, names)
+            return value
         case ast.BinOp(left, ast.BitOr(), right):
-            members = [left, right]
+            return _subscripted(Union, [_of_source(left, names), _of_source(right, names)])
         case ast.Subscript(head, inner):
-            form, members = _looked_up(head, names), inner.elts if isinstance(inner, ast.Tuple) else [inner]
-            if form is Annotated:
-                members = members[:1]
-            elif not any(form is each for each in (Union, Optional, Final)):
-                return [object]
-        case _:
-            return _classes_in(_looked_up(source, names), names)
-    return [each for member in members for each in _classes_in_source(member, names)]
+            parts = inner.elts if isinstance(inner, ast.Tuple) else [inner]
+            return _subscripted(_looked_up(head, names), [_of_source(part, names) for part in parts])
+    return _looked_up(source, names)
 
 
-def _items_in(annotation: Any, names: dict[str, Any]) -> list[Any]:
-    """The classes of the items that an annotation allows, with ``object`` for each part that is no collection."""
-    if isinstance(annotation, (str, ForwardRef)):
-        return _in_quotes(annotation, names, _items_in_source)
-    if get_origin(annotation) in (Union, UnionType):
-        return [each for member in get_args(annotation) for each in _items_in(member, names)]
-    found = []
-    for kind, arguments in alternatives(annotation):
-        if kind in _COLLECTIONS and arguments:
-            found += [each for item in arguments if item is not ... for each in _classes_in(item, names)]
-        elif kind is not NoneType:
-            found.append(object)
-    return found
-
-
-def _items_in_source(source: ast.expr, names: dict[str, Any]) -> list[Any]:
-    match source:
-        case ast.Constant(value):
-            return _items_in(value, names)
-        case ast.BinOp(left, ast.BitOr(), right):
-            return _items_in_source(left, names) + _items_in_source(right, names)
-        case ast.Subscript(head, inner):
-            form, members = _looked_up(head, names), inner.elts if isinstance(inner, ast.Tuple) else [inner]
-            if any((get_origin(form) or form) is each for each in _COLLECTIONS):
-                items = [each for each in members if getattr(each, "value", None) is not ...]
-                return [each for item in items for each in _classes_in_source(item, names)]
-            if not any(form is each for each in (Annotated, Union, Optional, Final)):
-                return [object]
-            members = members[:1] if form is Annotated else members
-            return [each for member in members for each in _items_in_source(member, names)]
-    return _items_in(_looked_up(source, names), names)
+def _subscripted(form: Any, arguments: list[Any]) -> Any:
+    """``form[arguments]``, without a call of the program's ``__class_getitem__``."""
+    if form is Union or form is UnionType or form is Optional:
+        return Union[(*arguments, None) if form is Optional else tuple(arguments)]  # noqa: UP007 - any number
+    if form is Annotated or any(form is each for each in (Final, Required, NotRequired)):
+        return arguments[0]
+    if form is Literal:
+        return Literal[tuple(arguments)]
+    origin = get_origin(form) or form
+    return GenericAlias(origin, tuple(arguments)) if isinstance(origin, type) or _is_alias(origin) else object
 
 
 def _looked_up(source: ast.expr, names: dict[str, Any]) -> Any:
@@ -262,7 +239,9 @@ def _looked_up(source: ast.expr, names: dict[str, Any]) -> Any:
         case ast.Name(name):
             return names.get(name, vars(builtins).get(name, object))
         case ast.Attribute(owner, name):
-            return inspect.getattr_static(_looked_up(owner, names), name, object)
+            found = _looked_up(owner, names)
+            members: Any = found.__members__ if isinstance(found, enum.EnumType) else {}
+            return members[name] if name in members else inspect.getattr_static(found, name, object)
     return object
 
 

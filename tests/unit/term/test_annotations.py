@@ -110,7 +110,6 @@ class Page(pydantic.BaseModel, Generic[T]):
         (Row, {"status": Status.PAID, "note": "paid"}),
         (Box[Status], Box(Status.PAID, [Status.OPEN])),
         (Box[Box[Level]], Box(Box(Level.HIGH))),
-        (Ticket, Ticket({0: Status.PAID})),
         (Page[Line], Page[Line](items=[Line("tea")])),
         (Tag[Point], Tag(Point(1))),
         (list[Status] | Level | None, Level.HIGH),

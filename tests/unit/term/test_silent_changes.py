@@ -118,6 +118,14 @@ class Level(enum.IntEnum):
     HIGH = 1
 
 
+class Grant(typing.TypedDict):
+    role: "Role"
+    note: str
+
+
+Tree = dict[str, typing.Union["Tree", Role]]
+
+
 @pytest.mark.parametrize("is_quoted", [False, True])
 @pytest.mark.parametrize(
     ("annotation", "value"),
@@ -132,17 +140,42 @@ class Level(enum.IntEnum):
         ("Sequence[Role]", [Role.BANNED]),
         ("typing.Optional[typing.List[Role]]", [Role.BANNED]),
         ("list[Role | str]", ["banned"]),
-        ("tuple[Level, int]", (1, 1)),
+        ("tuple[Level, int]", (Level.HIGH, 1)),
+        ("dict[str, Role]", {"eve": Role.BANNED}),
+        ("dict[Role, list[Level]] | None", {Role.BANNED: [Level.HIGH]}),
+        ("typing.Mapping[str, dict[int, set[Role]]]", {"a": {1: {Role.BANNED}}}),
+        ("list[tuple[str, 'Role']]", [("banned", Role.BANNED)]),
+        ("list[Role | Level]", [Role.BANNED, Level.HIGH]),
+        ("list[typing.Literal[Role.BANNED]]", [Role.BANNED]),
+        ("typing.Annotated[dict[str, Role], 'any text']", {"eve": Role.BANNED}),
+        ("list[Grant]", [{"role": Role.BANNED, "note": "banned"}]),
+        ("Tree", {"a": {"b": Role.BANNED}}),
+        ("dict[str, Role | Job]", {"a": {"image": b"", "tags": []}, "b": Role.BANNED}),
+        ("dict[str, typing.Any]", {"eve": "banned"}),
         ("list[Role] | list[str]", ["banned"]),
     ],
 )
-def test_collections_of_one_enum_arrive_as_its_members(annotation, value, is_quoted):
+def test_a_field_gets_its_enums_at_any_depth(annotation, value, is_quoted):
     fields = [("items", annotation if is_quoted else eval(annotation, globals() | {"Sequence": Sequence}))]
     kinds = [make_dataclass("Data", fields), msgspec.defstruct("Record", fields), typing.NamedTuple("Named", fields)]
     for kind in kinds:
         kind.__module__ = __name__
         sendable(f"Silent.{kind.__name__}")(kind)
         assert repr(sent(kind(value)).items) == repr(value)
+
+
+def test_no_expression_of_an_annotation_runs_for_a_peer(monkeypatch):
+    class Trap:
+        def __class_getitem__(cls, item):
+            ran.append(item)
+
+    ran = []
+    monkeypatch.setitem(globals(), "ran", ran)
+    annotations = ["dict[str, ran.append(1) or Role]", "Trap[Role]", "list[Role", "typing.Literal[[]]", "Union[()]"]
+    kind = make_dataclass("Odd", [(f"f{n}", each) for n, each in enumerate(annotations)], namespace={"Trap": Trap})
+    kind.__module__ = __name__
+    value = sendable("Silent.Odd")(kind)(*[{"eve": "banned"}] * len(annotations))
+    assert repr(sent(value)) == repr(value) and not ran
 
 
 class Payment(enum.StrEnum):
