@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable
+from functools import lru_cache
 from operator import attrgetter
 from typing import Any
 
@@ -16,6 +17,7 @@ def getter_of(names: Iterable[str]) -> Callable[[Any], tuple[Any, ...]]:
     return lambda value: tuple([getattr(value, name) for name in plain])
 
 
-def slots_of(kind: type) -> list[str]:
+@lru_cache(1024)
+def slots_of(kind: type) -> tuple[str, ...]:
     """The slots of a class and of its bases, in alphabetical order."""
-    return [name for name, member in inspect.getmembers_static(kind) if inspect.ismemberdescriptor(member)]
+    return tuple(name for name, member in inspect.getmembers_static(kind) if inspect.ismemberdescriptor(member))

@@ -283,7 +283,8 @@ def _has_only_immutable_extras(value: Any, declared: dict[str, Any]) -> bool:
     """The code of a class may have derived attributes that are no fields."""
     if models.is_model(type(value)):
         return not value.__pydantic_private__
-    names = [name for name in (*getattr(value, "__dict__", ()), *slots_of(type(value))) if name not in declared]
+    kind: Any = type(value)
+    names = [name for name in (*getattr(value, "__dict__", ()), *slots_of(kind)) if name not in declared]
     extras = [getattr(value, name, None) for name in names]
     return all(type(each) in _IMMUTABLE or (type(each) is tuple and holds_only(each, _IMMUTABLE)) for each in extras)
 
