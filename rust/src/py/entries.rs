@@ -1,9 +1,12 @@
 //! Reads, weighs and hashes the entries of replicated maps.
 //!
-//! `replication/wire.py` describes their terms and decides which ones a map takes. `replication/entry.py` merges them.
+//! `replication/wire.py` and `columns.py` describe their terms, and the former decides which ones a map takes.
+//! `replication/entry.py` merges them.
 
 use super::term::Codec;
 use super::thread_exit;
+use crate::etf::check::{is_portable, Check};
+use crate::etf::{Limits, Reader};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
@@ -14,16 +17,22 @@ const MAX_WALL_MS: u64 = 253_402_300_799_999;
 /// The clocks of the Erlang library fail when they count past it.
 const MAX_LOGICAL: u64 = (1 << 31) - 2;
 
+/// Of a stamp in a column: six for the wall time, and four for the counter.
+const STAMP_BYTES: usize = 10;
+
 type Term<'py> = Bound<'py, PyAny>;
 type Atom<'py> = Bound<'py, PyString>;
 /// `wall << 32 | logical`, which takes 96 bits.
 type Stamp = u128;
 /// A refusal names its reason.
 type Checked<T> = Result<T, &'static str>;
+/// The entries of a delta, and the reasons for its other parts.
+type Read<'py> = (Vec<Term<'py>>, Vec<&'static str>);
 
 pub fn add_to(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<EntryCodec>()?;
     module.add_function(wrap_pyfunction!(read_stamp, module)?)?;
+    module.add("STAMP_BYTES", STAMP_BYTES)?;
     module.add("MAX_WALL_MS", MAX_WALL_MS)?;
     module.add("MAX_LOGICAL", MAX_LOGICAL)
 }
@@ -31,6 +40,10 @@ pub fn add_to(module: &Bound<'_, PyModule>) -> PyResult<()> {
 #[pyclass(frozen, module = "barrel_p2p._native")]
 pub struct EntryCodec {
     entry: Py<PyType>,
+    /// The class of the live entries that hold their values encoded.
+    packed: Py<PyType>,
+    /// What an encoded value must keep to.
+    value_limits: Limits,
     term_key: Py<PyAny>,
     /// It refuses a pair of key and value that can't travel in a delta.
     codec: Py<Codec>,
@@ -45,15 +58,24 @@ pub struct EntryCodec {
 impl EntryCodec {
     #[new]
     fn new(
-        entry: Py<PyType>,
+        classes: (Py<PyType>, Py<PyType>),
+        value_depth: u32,
         term_key: Py<PyAny>,
         codec: Py<Codec>,
         overhead_bytes: usize,
         in_memory: usize,
         bucket_shift: u32,
     ) -> Self {
+        let (entry, packed) = classes;
         EntryCodec {
             entry,
+            packed,
+            value_limits: Limits {
+                depth: value_depth,
+                bytes: u32::MAX as usize,
+                empty_text: true,
+                ..Limits::default()
+            },
             term_key,
             codec,
             overhead_bytes,
@@ -63,27 +85,54 @@ impl EntryCodec {
     }
 
     /// The entries among the pairs of a delta, and the reason for each pair that is none.
-    #[pyo3(signature = (pairs, small_bytes, /))]
+    ///
+    /// With `pack`, the entries hold their values encoded. It returns the encoding of a value, which is then checked.
+    #[pyo3(signature = (pairs, small_bytes, pack, /))]
     fn read<'py>(
         &self,
         pairs: &Term<'py>,
         small_bytes: usize,
-    ) -> PyResult<(Vec<Term<'py>>, Vec<&'static str>)> {
-        thread_exit::guard();
-        let mut entries = Vec::new();
-        let mut reasons = Vec::new();
-        for pair in pairs.try_iter()? {
+        pack: Option<Term<'py>>,
+    ) -> PyResult<Read<'py>> {
+        let writes = pairs.try_iter()?.map(|pair| {
             let (key, term): (Term<'py>, Term<'py>) = pair?.extract()?;
-            match read_write(&term).map(|write| self.entry_of(&key, write, small_bytes)) {
-                Ok(Ok(entry)) => entries.push(entry),
-                Ok(Err(error)) if error.is_instance_of::<PyValueError>(key.py()) => {
-                    reasons.push("bad_key")
-                }
-                Ok(Err(error)) => return Err(error),
-                Err(reason) => reasons.push(reason),
-            }
+            Ok((key, read_write(&term)))
+        });
+        self.entries_of(writes, small_bytes, pack)
+    }
+
+    /// As `read`, for a delta in columns. Each row has a key, a value, a writer and the other dots.
+    #[pyo3(signature = (rows, stamps, small_bytes, pack, /))]
+    fn read_rows<'py>(
+        &self,
+        rows: &Term<'py>,
+        stamps: &[u8],
+        small_bytes: usize,
+        pack: Option<Term<'py>>,
+    ) -> PyResult<Read<'py>> {
+        let rows = rows.try_iter()?.zip(stamps.chunks_exact(STAMP_BYTES));
+        let writes = rows.map(|(row, stamp)| {
+            let (key, value, writer, others): (_, _, _, Term<'py>) = row?.extract()?;
+            Ok((key, read_row(value, writer, stamp, &others)))
+        });
+        self.entries_of(writes, small_bytes, pack)
+    }
+
+    /// Whether `data` is the encoding of a value that all readers, files and peers can take. It builds no object.
+    #[pyo3(signature = (data, /))]
+    fn is_value(&self, data: &Term<'_>) -> bool {
+        let data = data.cast_exact::<PyBytes>();
+        data.is_ok_and(|data| is_portable(data.as_bytes(), self.value_limits))
+    }
+
+    /// The offset behind the value that begins at `offset`, without a version byte. It builds no object.
+    #[pyo3(signature = (data, offset, /))]
+    fn end_of_value(&self, data: &[u8], offset: usize) -> PyResult<usize> {
+        let mut reader = Reader::new(data, offset, self.value_limits);
+        match reader.term(&mut Check::default()) {
+            Ok(()) => Ok(reader.position()),
+            Err(fault) => Err(PyValueError::new_err(fault.to_string())),
         }
-        Ok((entries, reasons))
     }
 
     /// The memory of an entry, and the bytes of its encoded key and value. Both are 0 unless these are small terms.
@@ -117,8 +166,52 @@ impl EntryCodec {
 }
 
 impl EntryCodec {
+    fn entries_of<'py>(
+        &self,
+        writes: impl Iterator<Item = PyResult<(Term<'py>, Checked<Write<'py>>)>>,
+        small_bytes: usize,
+        pack: Option<Term<'py>>,
+    ) -> PyResult<Read<'py>> {
+        thread_exit::guard();
+        let mut entries = Vec::new();
+        let mut reasons = Vec::new();
+        for write in writes {
+            let (key, write) = write?;
+            let entry = match write {
+                Ok(write) => self.checked_entry(&key, write, small_bytes, pack.as_ref())?,
+                Err(reason) => Err(reason),
+            };
+            match entry {
+                Ok(entry) => entries.push(entry),
+                Err(reason) => reasons.push(reason),
+            }
+        }
+        Ok((entries, reasons))
+    }
+
+    fn checked_entry<'py>(
+        &self,
+        key: &Term<'py>,
+        mut write: Write<'py>,
+        small_bytes: usize,
+        pack: Option<&Term<'py>>,
+    ) -> PyResult<Checked<Term<'py>>> {
+        let py = key.py();
+        let mut class = &self.entry;
+        if let (Some(pack), Some(_)) = (pack, &write.node) {
+            class = &self.packed;
+            match refusing(py, pack.call1((&write.value,)), "value_too_large")? {
+                Ok(data) if self.is_value(&data) => write.value = data,
+                Ok(_) => return Ok(Err("bad_value")),
+                Err(reason) => return Ok(Err(reason)),
+            }
+        }
+        refusing(py, self.entry_of(class, key, write, small_bytes), "bad_key")
+    }
+
     fn entry_of<'py>(
         &self,
+        class: &Py<PyType>,
         key: &Term<'py>,
         write: Write<'py>,
         small_bytes: usize,
@@ -133,7 +226,7 @@ impl EntryCodec {
         let digest = self.digest(&index, writer, stamp)?;
         let (size, encoded) = self.measure(key, &value, small_bytes)?;
         let fields = (key, index, value, node, stamp, more, digest, size, encoded);
-        self.entry.bind(py).call1(fields)
+        class.bind(py).call1(fields)
     }
 
     fn sizes_if_small(
@@ -154,6 +247,14 @@ impl EntryCodec {
     }
 }
 
+/// A `ValueError` is the fault of the sender, and becomes a refusal.
+fn refusing<T>(py: Python<'_>, result: PyResult<T>, reason: &'static str) -> PyResult<Checked<T>> {
+    match result {
+        Err(error) if error.is_instance_of::<PyValueError>(py) => Ok(Err(reason)),
+        result => result.map(Ok),
+    }
+}
+
 /// An entry without its key. A tombstone has no node.
 struct Write<'py> {
     value: Term<'py>,
@@ -169,6 +270,27 @@ struct Dot<'py> {
 }
 
 impl<'py> Write<'py> {
+    /// The greatest dot wins.
+    fn live(value: Term<'py>, mut dots: Vec<Dot<'py>>) -> Checked<Self> {
+        dots.sort_by(|one, other| one.rank().cmp(&other.rank()));
+        let Dot { node, stamp } = dots.pop().ok_or("bad_dots")?;
+        Ok(Write {
+            value,
+            node: Some(node),
+            stamp,
+            earlier: dots,
+        })
+    }
+
+    fn tombstone(py: Python<'py>, stamp: Stamp) -> Self {
+        Write {
+            value: py.None().into_bound(py),
+            node: None,
+            stamp,
+            earlier: Vec::new(),
+        }
+    }
+
     /// The Erlang library keeps and sends every dot. We keep the greatest of each node.
     fn other_writers(&self) -> PyResult<Option<Bound<'py, PyDict>>> {
         let mut stamps = None;
@@ -190,23 +312,31 @@ impl Dot<'_> {
 
 fn read_write<'py>(term: &Term<'py>) -> Checked<Write<'py>> {
     if let Some([value, dots]) = record(term, "value") {
-        let mut earlier = read_dots(&dots).ok_or("bad_dots")?;
-        earlier.sort_by(|one, other| one.rank().cmp(&other.rank()));
-        let Dot { node, stamp } = earlier.pop().ok_or("bad_dots")?;
-        return Ok(Write {
-            value,
-            node: Some(node),
-            stamp,
-            earlier,
-        });
+        return Write::live(value, read_dots(&dots).ok_or("bad_dots")?);
     }
     let [stamp] = record(term, "tombstone").ok_or("bad_shape")?;
-    Ok(Write {
-        value: term.py().None().into_bound(term.py()),
-        node: None,
-        stamp: read_stamp(&stamp).ok_or("bad_stamp")?,
-        earlier: Vec::new(),
-    })
+    let stamp = read_stamp(&stamp).ok_or("bad_stamp")?;
+    Ok(Write::tombstone(term.py(), stamp))
+}
+
+/// A number stands for the writer of a tombstone, and for the other dots of an entry that has none.
+fn read_row<'py>(
+    value: Term<'py>,
+    writer: Term<'py>,
+    stamp: &[u8],
+    others: &Term<'py>,
+) -> Checked<Write<'py>> {
+    let stamp = unpack_stamp(stamp).ok_or("bad_stamp")?;
+    if writer.is_exact_instance_of::<PyInt>() {
+        return Ok(Write::tombstone(value.py(), stamp));
+    }
+    let node = as_atom(writer).ok_or("bad_dots")?;
+    let mut dots = match others.is_exact_instance_of::<PyInt>() {
+        true => Vec::new(),
+        false => read_dots(others).ok_or("bad_dots")?,
+    };
+    dots.push(Dot { node, stamp });
+    Write::live(value, dots)
 }
 
 fn read_dots<'py>(term: &Term<'py>) -> Option<Vec<Dot<'py>>> {
@@ -228,14 +358,22 @@ fn read_dot<'py>(term: &Term<'py>) -> Option<Dot<'py>> {
 #[pyo3(signature = (term, /))]
 fn read_stamp(term: &Term<'_>) -> Option<Stamp> {
     let [wall, logical] = record(term, "timestamp")?;
-    let wall = number_up_to(&wall, MAX_WALL_MS)?;
-    let logical = number_up_to(&logical, MAX_LOGICAL)?;
-    Some((Stamp::from(wall) << 32) | Stamp::from(logical))
+    stamp_of(as_number(&wall)?, as_number(&logical)?)
 }
 
-fn number_up_to(term: &Term<'_>, max: u64) -> Option<u64> {
-    let number: u64 = term.cast_exact::<PyInt>().ok()?.extract().ok()?;
-    (number <= max).then_some(number)
+fn unpack_stamp(bytes: &[u8]) -> Option<Stamp> {
+    let number = |bytes: &[u8]| bytes.iter().fold(0, |n, &byte| n << 8 | u64::from(byte));
+    let (wall, logical) = bytes.split_at(STAMP_BYTES - 4);
+    stamp_of(number(wall), number(logical))
+}
+
+fn stamp_of(wall: u64, logical: u64) -> Option<Stamp> {
+    let is_in_range = wall <= MAX_WALL_MS && logical <= MAX_LOGICAL;
+    is_in_range.then(|| (Stamp::from(wall) << 32) | Stamp::from(logical))
+}
+
+fn as_number(term: &Term<'_>) -> Option<u64> {
+    term.cast_exact::<PyInt>().ok()?.extract().ok()
 }
 
 /// The fields of a tuple that begins with the atom `tag`.

@@ -137,7 +137,7 @@ class HandOver:
     async def _pass_on(self, name: Name, replica: ReplicaDriver) -> None:
         """Others probably have what this node hasn't written. So it tries no silent holder, and reports no failure."""
         for holder in self._receivers(name):
-            if self._table[holder].is_responsive and await replica.deliver(holder, 0):
+            if self._table[holder].is_responsive and await replica.deliver(holder, 0, has_writes=False):
                 return
 
     def _receivers(self, name: Name) -> list[Atom]:

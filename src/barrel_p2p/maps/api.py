@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Never
 
-from barrel_p2p.disk.jobs import take, take_now
+from barrel_p2p.disk.jobs import take_now
 from barrel_p2p.errors import MapClosed
 from barrel_p2p.maps.map import PREFIX, ReplicatedMap
 from barrel_p2p.maps.service import ANTI_ENTROPY_MS, MAX_VALUE_BYTES, MapOptions, MapsService, Validator
@@ -111,7 +111,8 @@ class Maps:
             sessions = await node.maps.aopen("sessions", persist=True)
 
         It returns at the latest ten seconds after the map was opened, so a node that is cut off goes on with the data
-        that it has. ``synced`` waits without a limit. The event loop doesn't wait for the disk.
+        that it has. ``synced`` waits without a limit. The event loop doesn't wait for the disk. If the caller is
+        cancelled meanwhile, the map opens nevertheless.
 
         Raises:
             ConfigError: As for ``open``.
@@ -125,7 +126,7 @@ class Maps:
         checked = MapOptions(**options)
         if not self._service.is_stopped:
             await self._service.status.require_and_wait(f"it can't get the map {atom}")
-        await take(self._service.steps_to_open(atom, checked))
+        await self._service.open(atom, checked)
         await self._service.await_catch_up(atom)
         if atom not in self._service.opened:
             raise MapClosed(f"the map {atom} was closed while it was being opened")

@@ -36,17 +36,16 @@ from barrel_p2p.disk.store import Notes, Rows, Step, Store
 from barrel_p2p.disk.worker import Result
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, DecodeError, StoreError
+from barrel_p2p.maps.rows import read_packed_row, write_row
 from barrel_p2p.maps.vector_notes import VECTOR_NOTE, VectorNotes
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.hlc import MAX_WALL_MS, wall_ms
 from barrel_p2p.replication.map_state import MapState
 from barrel_p2p.replication.vector_wire import read_vector
-from barrel_p2p.replication.wire import delta_term
 from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.futures import set_result
 from barrel_p2p.support.slices import batched
 from barrel_p2p.term.keys import key_bytes, term_key
-from barrel_p2p.term.tolerance import passing_on
 
 log = logging.getLogger("barrel_p2p.maps")
 
@@ -175,7 +174,7 @@ class MapFile:
         deltas, undecodable = [], 0
         for row, data in rows:
             try:
-                delta = self._codec.decode(data)
+                delta = read_packed_row(data, self._codec) if self._state.is_packed else self._codec.decode(data)
                 (index,) = map(term_key, delta)
             except (TypeError, ValueError):  # no term, or no map of one key
                 undecodable += 1
@@ -302,7 +301,7 @@ class MapFile:
             take_now(self._background.steps or ())
             try:
                 take_now(self._update(rows))
-            except StoreError as error:
+            except Exception as error:
                 self._retry_later(error)
                 raise
 
@@ -386,7 +385,7 @@ class MapFile:
                 yield from self._open()
             if self.is_open:
                 yield from self._write_marked()
-        except (ConfigError, StoreError) as error:
+        except Exception as error:  # Whatever has failed, the pass must confirm nothing.
             if self.is_complete:
                 log.debug("what the map has seen could not be written: %s", error)
             else:
@@ -397,7 +396,8 @@ class MapFile:
                 self._next_pass_at = self._context.now() + RETRY_S
 
     def _report(self, error: Exception) -> None:
-        log.error("%s; the map goes on in memory, and this is tried again", error)
+        is_expected = isinstance(error, (ConfigError, StoreError))
+        log.error("%s; the map goes on in memory, and this is tried again", error, exc_info=not is_expected)
 
     def _write_marked(self) -> Steps[None]:
         keys, self._marked = self._marked, {}
@@ -447,7 +447,7 @@ class MapFile:
             yield from self._write_some(last, gone, notes)
 
     def _write_some(self, entries: Sequence[tuple[bytes, Entry]], gone: Sequence[bytes], notes: Notes) -> Steps[None]:
-        rows = [(row, self._data(entry)) for row, entry in entries]
+        rows = [(row, write_row(entry, self._codec)) for row, entry in entries]
         yield from self._write(rows, delete=gone, notes=notes, adds=any(entry.live for _, entry in entries))
         for row in (*(row for row, _ in rows), *gone):
             self._unwritten.pop(row, None)
@@ -477,10 +477,7 @@ class MapFile:
             ) from None
 
     def _row(self, entry: Entry) -> tuple[bytes, bytes]:
-        return key_bytes(entry.index), self._data(entry)
-
-    def _data(self, entry: Entry) -> bytes:
-        return passing_on(self._codec.encode, delta_term([entry]))
+        return key_bytes(entry.index), write_row(entry, self._codec)
 
     # --- closing ------------------------------------------------------------------------------------------------------
 

@@ -9,7 +9,7 @@ The writes of a client end with it. So it makes passes in the background, and it
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from contextvars import Context
 from itertools import chain
@@ -21,7 +21,7 @@ from barrel_p2p.errors import FlushError, StoreError
 from barrel_p2p.maps.disk import MapFile
 from barrel_p2p.maps.file_checks import Answer, FileChecks
 from barrel_p2p.replication.driver import ReplicaDriver
-from barrel_p2p.replication.entry import BUCKETS, Entry
+from barrel_p2p.replication.entry import BUCKET_SHIFT, BUCKETS, Entry
 from barrel_p2p.replication.expiry import expired_below
 from barrel_p2p.replication.hlc import MAX_AHEAD_MS
 from barrel_p2p.replication.map_state import MapState
@@ -41,11 +41,10 @@ Pending = dict[int, list[Entry]]  # by bucket
 class Flushing:
     """The unconfirmed writes of one map.
 
-    Invariant: each unconfirmed write has a stamp of at least ``_since``. Its bucket is in ``written``, or the running
-    pass has it.
+    Invariant: each unconfirmed write has a stamp of at least ``_since``. Its bucket is in ``_written``, or the running
+    pass has it. Stamps don't always rise: the clock of an expiring map may go back, and a restore keeps old stamps.
 
     Attributes:
-        written: A writer adds the bucket of each entry.
         member: The member that has confirmed the latest writes.
     """
 
@@ -67,23 +66,30 @@ class Flushing:
         self._status = syncing.status
         self._files = files
         self._own_file = own_file
+        self._is_client = context.is_client
         self._background: asyncio.Task[None] | None = None
         self._reported_below = 0  # The program has had an error for the writes with lower stamps.
         self._latest_write = 0  # of a client, as a stamp
-        self.written: set[int] = set()
+        self._written: set[int] = set()
         self.member: Atom | None = None
         self._since = state.clock.last
+        self._next_since = self._since  # likewise, for the writes since the latest pass has begun
         self._lock = asyncio.Lock()  # It is held during a pass.
         self._passes = 0  # that have begun
         self._confirmed_pass = 0  # the latest one that has succeeded
         self._wait_reason = ""  # what the latest pass has waited for
 
-    def inherit(self, entry: Entry) -> None:
-        """Count a write of an earlier opening as unconfirmed."""
-        self._since = min(self._since, entry.stamp)
-        self.written.add(bucket_of(entry))
-        if self._context.is_client:
-            self.confirm_soon()
+    def record(self, entries: Iterable[Entry]) -> None:
+        """Count entries of the map as unconfirmed writes, for ``flush`` and for the end of this copy."""
+        machine = self._replica.machine
+        for entry in entries:
+            self._written.add(entry.digest >> BUCKET_SHIFT)
+            machine.record_write(entry.stamp)
+            if entry.stamp < self._next_since:
+                self._next_since = entry.stamp
+                self._since = min(self._since, entry.stamp)
+        if self._is_client:
+            self._confirm_soon()
 
     async def flush(self, timeout: float | None) -> None:
         """Return when the earlier writes are confirmed, or the map is closed."""
@@ -91,13 +97,15 @@ class Flushing:
         try:
             await self._flush(timeout)
         except FlushError:
-            self._reported_below = last_stamp + 1
+            has_gone_back = self._state.clock.last < last_stamp
+            self._reported_below = 0 if has_gone_back else last_stamp + 1
             raise
 
     # --- the writes of a client ---------------------------------------------------------------------------------------
 
-    def confirm_soon(self) -> None:
+    def _confirm_soon(self) -> None:
         self._latest_write = self._state.clock.last
+        self._reported_below = min(self._reported_below, self._latest_write)
         if self._background is None:
             self._background = start_task(self._confirm_in_background(), self._context.runtime.loop, context=Context())
 
@@ -113,7 +121,7 @@ class Flushing:
 
     @property
     def _has_unconfirmed(self) -> bool:
-        return bool(self.written) or self._lock.locked()
+        return bool(self._written) or self._lock.locked()
 
     @property
     def are_missing(self) -> bool:
@@ -136,7 +144,7 @@ class Flushing:
         earlier_passes = self._passes
         try:
             async with self._context.timeout(timeout), self._lock:
-                while self.written and self._confirmed_pass <= earlier_passes and not self._replica.is_closed:
+                while self._written and self._confirmed_pass <= earlier_passes and not self._replica.is_closed:
                     await self._make_pass()
         except TimeoutError:
             text = f"no member has confirmed the writes to the map {self._name} within {timeout} s: {self._wait_reason}"
@@ -144,10 +152,10 @@ class Flushing:
 
     async def _make_pass(self) -> None:
         self._passes += 1
-        begun_at = self._state.clock.last
-        pending: Pending = {bucket: [] for bucket in self.written}
+        self._next_since = self._state.clock.last
+        pending: Pending = {bucket: [] for bucket in self._written}
         removals: Pending = {}
-        self.written.clear()
+        self._written.clear()
         try:
             async for buckets in in_slices(sorted(pending), BUCKETS_PER_TURN):
                 for bucket in buckets:
@@ -156,11 +164,11 @@ class Flushing:
                     removals[bucket] = [entry for entry in pending[bucket] if not entry.live]
             await self._confirm(pending, removals)
         finally:
-            self.written.update(pending)
+            self._written.update(pending)
         if not pending:
-            self._since = begun_at
+            self._since = self._next_since
             self._confirmed_pass = self._passes
-            if not self.written and self.member != self._context.name:
+            if not self._written and self.member != self._context.name:
                 self._replica.begin_hand_over()  # The end of this copy owes nothing.
 
     async def _confirm(self, pending: Pending, removals: Pending) -> None:

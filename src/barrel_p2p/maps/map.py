@@ -1,11 +1,10 @@
 """One replicated map on one node: a mapping whose reads are local and whose writes reach every node that opened it.
 
-``replication.map_state`` holds the state that merges. Reads look straight into its dict of live entries, whose keys are
-the ``term_key`` of the user's keys. The key is cheap for the usual types. Bytes and atoms are their own ``term_key``,
-and a str has its UTF-8 bytes.
+``replication.map_state`` holds the state that merges, with each value as its encoded bytes. ``views`` converts between
+those and the program's objects, and ``writing`` takes a write to the disk and to other nodes.
 
-The first read of a value replaces it in its entry by its read-only form. So later reads need no copy, the map holds
-each value only once, and a node pays nothing for the values that it never reads.
+Reads look straight into the state's dict of live entries, whose keys are the ``term_key`` of the user's keys. A read
+takes about as long as three calls. So ``[]`` and ``in`` repeat a few lines of ``_index`` and of ``Unexpired``.
 """
 
 from __future__ import annotations
@@ -24,10 +23,11 @@ from collections.abc import (
     Sequence,
     ValuesView,
 )
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass
-from typing import Any, Final, Never, NoReturn, TypeVar, overload
+from itertools import starmap
+from typing import Any, Final, Never, NoReturn, TypeVar, cast, overload
 
 from barrel_p2p.copies.syncing import Syncing
 from barrel_p2p.distribution.context import ServiceContext
@@ -37,43 +37,44 @@ from barrel_p2p.maps.expiry import Unexpired
 from barrel_p2p.maps.file_checks import FileChecks
 from barrel_p2p.maps.flushing import Flushing
 from barrel_p2p.maps.former import FormerEntries
-from barrel_p2p.maps.objects import STRUCT_BYTES, keep_unknown_fields, require_frozen
+from barrel_p2p.maps.views import FIXED, Views
 from barrel_p2p.maps.watches import Key, MapChange, MapWatches, Value
-from barrel_p2p.process.current import current_process, runtime_of
+from barrel_p2p.maps.writing import Writer
+from barrel_p2p.process.current import current_process
 from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.process.time_slice import cooperative
 from barrel_p2p.process.watch import Watch
 from barrel_p2p.replication.driver import ReplicaDriver
-from barrel_p2p.replication.entry import BUCKET_SHIFT, Entry
+from barrel_p2p.replication.entry import Entry, Packed
 from barrel_p2p.replication.expiry import ExpiringState
-from barrel_p2p.replication.map_state import MapState, Remove
+from barrel_p2p.replication.map_state import MapState
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.service import Replication
-from barrel_p2p.replication.wire import PART_ENTRIES, delta_parts, delta_slices
+from barrel_p2p.replication.wire import PART_ENTRIES, delta_slices
 from barrel_p2p.support.shown import shown
-from barrel_p2p.support.slices import in_slices
+from barrel_p2p.support.slices import batched, in_slices
 from barrel_p2p.support.tasks import start_task
 from barrel_p2p.term.keys import encode_number, term_key
-from barrel_p2p.term.read_only import SHARED, ReadOnlyList, can_be_shared, own_list, read_only
-from barrel_p2p.term.stored import copy_held
-from barrel_p2p.term.tolerance import unchecked
-from barrel_p2p.term.types import Atom, Pid, Port, Reference
+from barrel_p2p.term.read_only import SHARED, ReadOnlyList
+from barrel_p2p.term.types import Atom
 
 PREFIX: Final = "barrel_p2p_map_replica$"  # of the replica's name, as in the Erlang library
 EVENT: Final = Atom("barrel_p2p_map")
 _PUT: Final = Atom("put")
 _REMOVE: Final = Atom("remove")
 
-#: Keys that ``aupdate`` and ``aclear`` write before the event loop turns; takes a few milliseconds.
-STEP: Final = 50
-
-#: Immutable types, whose values need no copy.
-_FIXED: Final = frozenset({int, str, bytes, Atom, float, bool, type(None), Pid, Reference, Port})
+#: Keys that ``aupdate`` and ``aclear`` write before the event loop turns: one delta, which takes a few milliseconds.
+STEP: Final = PART_ENTRIES
 
 _AS_HELD: Final = SHARED - {ReadOnlyList}
 _MISSING: Final = object()
 MAX_MISSED: Final = 1000  # Beyond this many, each missing key counts as missed.
+_BEFORE_AOPEN: Final = "Open the map with aopen, or call `await m.synced()` first"
+_AFTER_AOPEN: Final = (
+    "aopen has waited in vain, because the contacts or the other copies are down or slow. A cache can catch NotSynced "
+    "and skip the write, and `await m.synced()` waits for them"
+)
 
 Default = TypeVar("Default")
 
@@ -100,7 +101,7 @@ class MapStatistics:
     """
 
 
-@loop_only("_context.runtime", but="__setitem__ get items statistics values")
+@loop_only("_context.runtime", but="get items statistics values")
 @cooperative("_context.runtime")
 class ReplicatedMap(MutableMapping[Key, Value]):
     """A map that is shared by all nodes that open it. ``node.maps.aopen`` returns one.
@@ -131,30 +132,28 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         anti_entropy_ms: int,
         syncing: Syncing,
         file_checks: FileChecks,
+        views: Views,
     ) -> None:
         self.name = name
         """The name under which the map was opened."""
         self._state = state
         self._codec = context.codec
-        self._view: Mapping[Hashable, Entry] = state.map.view
+        self._views = views
+        self._view = cast(Mapping[Hashable, Packed], state.map.view)
         self._live = self._view  # with the expired entries, for the two quickest reads
         self._returned_at_once = _AS_HELD  # classes of values; none once the keys have had a lifetime
         self._unexpired: Unexpired | None = None  # It is the view once the keys have had a lifetime.
         self._clearing: asyncio.Task[None] | None = None  # of the keys that have expired only here
-        self._prepare_put: Callable[[Any, Any, int], Entry] = state.prepare_put
-        self._wall_ms: Callable[[], int] = context.wall_ms
         self._subscribers = Subscribers()
         self._watches: MapWatches | None = None  # until the first watch, so that writes pay nothing for them
         self._file = file
         self._syncing = syncing
         self._waits: dict[asyncio.Timeout, None] = {}
-        self._inherited: list[Entry] = []
         self._has_caught_up = False
+        self._aopen_has_given_up = False
         self._missed: set[Hashable] = set()  # the keys that reads have missed, until the map has caught up
-        self._is_client = context.is_client
         self._trusts_file = file is not None and not file.is_behind  # So a device can start offline.
         self._context = context
-        self._unsent: dict[Hashable, Entry] = {}  # written, and not broadcast yet
         self._former = FormerEntries(name, state)
         self._replication = replication
         self._replica = replication.open(
@@ -167,18 +166,19 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             has_holders=True,
         )
         self._flushing = Flushing(context, name, state, self._replica, syncing, file_checks, file)
+        self._writer = Writer(context, state, self._replica, file, self._flushing, self._former, views, self._changed)
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
     def __getitem__(self, key: Key) -> Value:
         try:
-            if type(key) is str:  # A call of ``_index`` would take a quarter of the time.
+            if type(key) is str:
                 entry = self._live[key.encode()]  # type: ignore[attr-defined]
             elif type(key) is int:
                 entry = self._live[encode_number(key),]
             else:
                 entry = self._live[self._index(key)]
-            value: Value = entry.value
+            value: Value = entry.view
             if type(value) in self._returned_at_once:
                 return value
             view = self._unexpired
@@ -187,18 +187,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         except KeyError:
             self._check_miss(key)
             raise KeyError(key) from None
-        if type(value) in _AS_HELD:
-            return value
-        return own_list(value) if type(value) is ReadOnlyList else self._read(entry)  # type: ignore[arg-type, return-value]
-
-    def _read(self, entry: Entry) -> Any:
-        if not entry.is_shared:
-            if not can_be_shared(entry.value):
-                return read_only(self._copy_held(entry.value))
-            entry.value = read_only(entry.value)
-            entry.is_shared = True  # This comes last, because other threads read too.
-        value = entry.value
-        return own_list(value) if type(value) is ReadOnlyList else value
+        return value if type(value) in _AS_HELD else self._views.read(entry)
 
     @overload  # Only ``Any`` matches ``Never``. A map without types must return ``Any``, and not ``Any | None``.
     def get(self: ReplicatedMap[Any, Never], key: Key, default: Any = None) -> Any: ...
@@ -218,7 +207,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         if entry is None:
             self._check_miss(key)
             return default
-        return self._read(entry)
+        return self._views.read(entry)
 
     def __contains__(self, key: object) -> bool:
         entry = self._live.get(key.encode() if type(key) is str else self._index(key))
@@ -259,7 +248,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             return key.encode()  # type: ignore[no-any-return]
         if kind is int:
             return (encode_number(key),)
-        return term_key(key) if kind in _FIXED else self._former.index(key)
+        return term_key(key) if kind in FIXED else self._former.index(key)
 
     def __len__(self) -> int:
         return len(self._view)
@@ -270,7 +259,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         As with a dict, the map must not change meanwhile. A loop that awaits needs ``list(m)``. Another thread
         iterates over a snapshot.
         """
-        return (self._copy_held(entry.key) for entry in self._entries())
+        return (self._views.copy_key(entry.key) for entry in self._entries())
 
     def items(self) -> ItemsView[Key, Value]:
         """Return a view of the keys with their values."""
@@ -280,7 +269,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         """Return a view of the values."""
         return _Values(self)
 
-    def _entries(self) -> Iterable[Entry]:
+    def _entries(self) -> Iterable[Packed]:
         """Another thread gets a snapshot, because the event loop may change the map meanwhile."""
         entries = self._view.values()
         return entries if get_ident() == self._context.runtime.thread else list(entries)
@@ -289,7 +278,8 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         if not isinstance(other, Mapping):
             return NotImplemented
         found = ((self._find(key), value) for key, value in other.items())
-        return len(self) == len(other) and all(entry is not None and self._read(entry) == v for entry, v in found)
+        read = self._views.read
+        return len(self) == len(other) and all(entry is not None and read(entry) == value for entry, value in found)
 
     def __repr__(self) -> str:
         state = "closed" if isinstance(self._view, _Closed) else f"{len(self._view)} entries"
@@ -311,14 +301,14 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             NotSynced: A read has missed this key, but the map has not caught up, so another node may have it.
             RuntimeError: The validator itself writes to the map.
         """
-        if get_ident() != self._context.runtime.thread:  # ``loop_only``, without the cost of its wrapper
-            runtime_of(self._context.runtime)
+        self._check_open()
+        self._writer.put(*self._to_write(key, value))
+
+    def _to_write(self, key: Key, value: Value) -> tuple[Any, bytes]:
+        """Check a pair of the program, and return it as the map holds it."""
         if self._missed:
             self._check_write_after_miss(key)
-        if type(key) in _FIXED and type(value) in _FIXED:
-            self._commit(self._prepare_put(key, value, self._begin_write()))
-        else:
-            self._put(key if key.__class__ in _FIXED else self._copy(key), self._copy_to_write(key, value))
+        return self._views.own_key(key), self._views.encode(value)
 
     def _check_write_after_miss(self, key: Key) -> None:
         index = self._index(key)
@@ -326,21 +316,11 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         if was_missed and index not in self._view and not (self._trusts_file or self._syncing.is_alone(self.name)):
             status = self._syncing.status
             cause = f". So far, {status.wait_reason()}" if status.awaits_cluster else ""
+            advice = _AFTER_AOPEN if self._aopen_has_given_up else _BEFORE_AOPEN
             raise NotSynced(
                 f"the map {self.name} has not caught up, so {shown(key)} may only seem missing, and this write could "
-                f"overwrite the value of another node. Open the map with aopen, or call `await m.synced()` first{cause}"
+                f"overwrite the value of another node. {advice}{cause}"
             )
-
-    def _copy_to_write(self, key: Key, value: Any) -> Any:
-        if value.__class__ in _FIXED:
-            return value
-        data = self._codec.encode(value)
-        copy = self._codec.decode(data)
-        if data.find(STRUCT_BYTES) >= 0:  # ``in`` takes twice as long.
-            require_frozen(copy)
-            if (old := self._find(key)) is not None:
-                keep_unknown_fields(old.value, copy)
-        return copy
 
     def setdefault(self, key: Key, default: Any = None) -> Any:
         """Return the value of a key. If the key is missing, set it to ``default`` first.
@@ -360,7 +340,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             if default is _MISSING:
                 raise KeyError(key)
             return default
-        value = self._copy_held(entry.value)
+        value = self._views.copy_value(entry)
         self.discard(key)
         return value
 
@@ -373,21 +353,22 @@ class ReplicatedMap(MutableMapping[Key, Value]):
     def discard(self, key: Key) -> None:
         """Remove a key, even if it has no value here. A value on its way from another node is removed, too."""
         self._check_twin(key)
-        key = self._copy(key)
+        key = self._views.own_key(key)
         self._remove_key(key, term_key(key))
 
     def _remove_key(self, key: Any, index: Hashable) -> None:
+        self._check_open()
         former = self._former.find(key, index)
         if former is not None:  # Mark it, or the key would adopt it again when its tombstone has expired.
-            self._put(former.key, former.value)
-        self._delete(key)
+            self._writer.put(former.key, former.content)
+        self._writer.remove(key)
 
     def popitem(self) -> tuple[Key, Value]:
         """Remove the pair that came last to this node, and return it."""
         if not self._view:
             raise KeyError("the map is empty")
         entry = next(reversed(self._view.values()))  # type: ignore[call-overload]  # it is a dict
-        pair = self._copy_held(entry.key), self._copy_held(entry.value)
+        pair = self._views.copy_key(entry.key), self._views.copy_value(entry)
         self._remove_key(entry.key, entry.index)
         return pair
 
@@ -398,8 +379,12 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             ValueError: The map has no room, or refuses a key or a value. The keys before that one are set.
             StoreError: The disk didn't take the keys. They are set nevertheless, and the disk is tried again.
         """
-        with self._batch():
-            super().update(*others, **more)
+        with self._writer.batch():
+            if more or len(others) != 1 or type(others[0]) not in (dict, list):  # It may read the map in between.
+                return super().update(*others, **more)
+            for pairs in batched(others[0].items() if type(others[0]) is dict else others[0], STEP):
+                self._check_open()
+                self._writer.put_all(starmap(self._to_write, pairs))
 
     def clear(self) -> None:
         """Remove every key that has a value here, or that has expired only here. Errors are those of ``update``."""
@@ -421,7 +406,8 @@ class ReplicatedMap(MutableMapping[Key, Value]):
 
     def _begin_clear(self) -> list[Entry]:
         """Return the entries to remove. Members with a longer ``ttl_ms`` may have more, and must name those."""
-        self._begin_write()
+        self._check_open()
+        self._replica.check_idle()
         if isinstance(self._state, ExpiringState) and self._state.ttl_ms is not None:
             self._state.clear_expired()
             if self._clearing is not None:
@@ -432,72 +418,18 @@ class ReplicatedMap(MutableMapping[Key, Value]):
 
     async def _clear_elsewhere(self, state: ExpiringState, ttl_ms: int) -> None:
         await self._syncing.pull_from_longer_lived(self.name, self._replica, ttl_ms)
-        for entry in state.map.removals:
-            if entry.stamp == state.cleared_below:
-                self._replica.machine.record_write(entry.stamp)
-                self._flushing.inherit(entry)
+        if removals := [entry for entry in state.map.removals if entry.stamp == state.cleared_below]:
+            self._flushing.record(removals)
 
     async def _await_clearing(self) -> None:
         while self._clearing is not None and not self._clearing.done():
             await asyncio.wait([self._clearing])
 
     def _remove(self, entries: Iterable[Entry]) -> None:
-        with self._batch():
+        self._check_open()
+        with self._writer.batch():
             for entry in entries:
-                self._delete(entry.key)
-
-    def _batch(self) -> AbstractContextManager[None]:
-        return nullcontext() if self._file is None else self._file.batch()
-
-    def _put(self, key: Any, value: Any) -> None:
-        wall_ms = self._begin_write()
-        if key.__class__ not in _FIXED:
-            self._former.mark_next_put(key, wall_ms)
-        self._commit(self._prepare_put(key, value, wall_ms))
-
-    def _delete(self, key: Any) -> None:
-        self._commit(self._state.prepare(Remove(key), self._begin_write()))
-
-    def _begin_write(self) -> int:
-        """Return the time of the write."""
-        None in self._live  # noqa: B015 - ``_check_open``, without the cost of a call
-        self._replica.check_idle()
-        return self._wall_ms()
-
-    def _commit(self, entry: Entry) -> None:
-        if self._file is not None:
-            self._file.save(entry)
-        change = self._state.map.store(entry)
-        self._replica.machine.record_write(entry.stamp)
-        self._flushing.written.add(entry.digest >> BUCKET_SHIFT)
-        if self._is_client:
-            self._flushing.confirm_soon()
-        self._changed((change,))
-        self._announce_soon(entry)
-
-    def _announce_soon(self, entry: Entry) -> None:
-        if not self._unsent:
-            is_saved = self._file is None or not self._file.is_in_batch
-            if is_saved and self._replica.joiner.join(entry):
-                return
-            self._replica.joiner.keep_place()
-            self._context.call_soon(self._announce)
-        self._unsent[entry.index] = entry
-        if len(self._unsent) >= PART_ENTRIES:
-            self._announce()
-
-    def _announce(self) -> None:
-        """Broadcast the writes of this turn of the event loop. Many entries cost little more than one."""
-        if self._file is not None:
-            self._file.flush()  # what other nodes have must be on disk here
-        unsent, self._unsent = self._unsent, {}
-        self._replica.joiner.add_entries(unsent.values())
-
-    def _copy(self, term: Any) -> Any:
-        return term if term.__class__ in _FIXED else self._codec.decode(self._codec.encode(term))
-
-    def _copy_held(self, term: Any) -> Any:
-        return term if term.__class__ in _FIXED else copy_held(self._codec, term)
+                self._writer.remove(entry.key)
 
     # --- events -------------------------------------------------------------------------------------------------------
 
@@ -516,7 +448,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             MapClosed: The map is closed already.
         """
         self._check_twin(key)
-        return self._open_watches().watch(self._copy(key), self._find)
+        return self._open_watches().watch(self._views.own_key(key), self._find)
 
     def watch_all(self) -> Watch[MapChange[Key, Value]]:
         """Follow the whole map: get a change for each present key, and then for each write of any node.
@@ -539,11 +471,11 @@ class ReplicatedMap(MutableMapping[Key, Value]):
     def _open_watches(self) -> MapWatches:
         self._check_open()
         if self._watches is None:
-            copy, read = self._copy_held, self._read
+            copy, read = self._views.copy_key, self._views.read
             self._watches = MapWatches(self._context, self.name, self._replica, self._syncing, copy, read)
         return self._watches
 
-    def _find(self, key: Key) -> Entry | None:
+    def _find(self, key: Key) -> Packed | None:
         return self._view.get(self._index(key))
 
     def subscribe(self) -> None:
@@ -568,16 +500,10 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             return
         for change in changes:
             if change.put:
-                assert change.new is not None
-                self._tell((_PUT, change.key, change.new.value))
+                assert isinstance(change.new, Packed)
+                self._subscribers.tell((EVENT, self.name, (_PUT, *self._views.for_message(change.new))))
             elif change.removed:
-                self._tell((_REMOVE, change.key))
-
-    def _tell(self, what: tuple[Any, ...]) -> None:
-        """No caller could take an error here, so the copy checks nothing."""
-        if not _FIXED.issuperset(map(type, what)):
-            what = tuple(unchecked(self._copy, part) for part in what)
-        self._subscribers.tell((EVENT, self.name, what))
+                self._subscribers.tell((EVENT, self.name, (_REMOVE, self._views.key_for_message(change.key))))
 
     # --- life ---------------------------------------------------------------------------------------------------------
 
@@ -647,10 +573,10 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         assert isinstance(self._state, ExpiringState)
         self._state.set_ttl(ttl_ms)
         if self._unexpired is None:
-            self._view = self._unexpired = Unexpired(self._context, self._state, self._replica)
+            self._unexpired = Unexpired(self._context, self._state, self._replica)
+            self._view = cast(Mapping[Hashable, Packed], self._unexpired)
             self._returned_at_once = set()
-            self._prepare_put = self._unexpired.prepare_put
-            self._wall_ms = self._context.calendar.wall_ms
+            self._writer.begin_to_expire(self._unexpired)
         self._unexpired.set_timer()
 
     def _close(self, *, by_stop: bool) -> None:
@@ -661,8 +587,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         self._subscribers = Subscribers()
         for limit in self._waits:
             limit.reschedule(0)
-        self._merge_inherited()
-        self._announce()
+        self._writer.close()
         if self._unexpired is not None:
             self._unexpired.close()
         self._view = self._live = _Closed(self.name, by_stop=by_stop)
@@ -675,26 +600,8 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         if self._clearing is not None:
             self._clearing.cancel()
 
-    def _writes_since(self, stamp: int) -> list[Entry]:
-        entries = self._state.map.entries()
-        return [entry for entry in entries if entry.stamp >= stamp and entry.node in (None, self._state.node)]
-
-    def _inherit(self, writes: list[Entry]) -> None:
-        """Take over the undelivered writes of an earlier opening. Like those of other nodes, they arrive later."""
-        self._inherited = writes
-        self._context.call_soon(self._merge_inherited)
-
-    def _merge_inherited(self) -> None:
-        writes, self._inherited = self._inherited, []
-        for delta in delta_parts(writes):
-            self._replica.learn(delta)
-        for entry in writes:
-            self._replica.machine.record_write(entry.stamp)
-            self._flushing.inherit(entry)
-        self._replica.joiner.add_entries(writes)
-
     def _check_open(self) -> None:
-        self._view.get(None)
+        self._live.get(None)
 
 
 class _Items(ItemsView[Any, Any]):
@@ -703,7 +610,7 @@ class _Items(ItemsView[Any, Any]):
     _mapping: ReplicatedMap[Any, Any]
 
     def __iter__(self) -> Iterator[tuple[Any, Any]]:
-        copy, read = self._mapping._copy_held, self._mapping._read
+        copy, read = self._mapping._views.copy_key, self._mapping._views.read
         return ((copy(entry.key), read(entry)) for entry in self._mapping._entries())
 
 
@@ -711,14 +618,14 @@ class _Values(ValuesView[Any]):
     _mapping: ReplicatedMap[Any, Any]
 
     def __iter__(self) -> Iterator[Any]:
-        return map(self._mapping._read, self._mapping._entries())
+        return map(self._mapping._views.read, self._mapping._entries())
 
 
 class NodeStopped(MapClosed, NotConnected):
     """A map was closed by the stop of its node."""
 
 
-class _Closed(Mapping[Hashable, Entry]):
+class _Closed(Mapping[Hashable, Packed]):
     """The view of a closed map. Every use raises MapClosed."""
 
     def __init__(self, name: Atom, *, by_stop: bool) -> None:

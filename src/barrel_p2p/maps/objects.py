@@ -1,45 +1,84 @@
-"""The rules for the objects in a value that the program writes to a map. Both functions get the map's own copy."""
+"""The rules for the objects in the value of a map."""
 
 from __future__ import annotations
 
 import dataclasses
 from collections import deque
-from collections.abc import Mapping, MutableMapping, MutableSequence, MutableSet
-from typing import Any, Final
+from collections.abc import Iterator, Mapping, MutableMapping, MutableSequence, MutableSet
+from enum import Enum
+from functools import lru_cache
+from typing import Any, Final, cast
 
 from msgspec import Struct
 
 from barrel_p2p._native import holds_only
-from barrel_p2p.term import classes, fields, models, unknown_fields
+from barrel_p2p.term import classes, fields, models, plain_classes, unknown_fields, values
 from barrel_p2p.term.attrs_classes import CACHED_HASH
+from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.read_only import PROTECTED, SHARED
-from barrel_p2p.term.types import STRUCT, Atom
-from barrel_p2p.term.versions import Match, is_erased
+from barrel_p2p.term.types import STRUCT
+from barrel_p2p.term.versions import is_erased
 
-#: The bytes of a term have these if it has any object.
-STRUCT_BYTES: Final = STRUCT.encode()
+_STRUCT_BYTES: Final = STRUCT.encode()
+_SHORT_ATOM: Final = b"w"  # a tag of the external term format, before the length and the text
 
 
-def require_frozen(value: Any) -> None:
-    """Raise TypeError for an object whose fields can be assigned, because such a change would reach no node."""
-    waiting = [value]
-    while waiting:
-        each = waiting.pop()
+def has_objects(data: bytes) -> bool:
+    """False if an encoded value has no object. A text in the value may make it True."""
+    return data.find(_STRUCT_BYTES) >= 0  # ``in`` takes twice as long.
+
+
+def require_frozen(data: bytes, codec: Codec) -> None:
+    """Raise TypeError for an object whose fields can be assigned, because such a change would reach no node.
+
+    The names of the classes decide most cases. Only the others need the objects that a reader would get.
+    """
+    if all(map(_names_frozen_class, data.split(_STRUCT_BYTES)[1:])):
+        return
+    for each in _parts(codec.decode(data)):
         kind: Any = type(each)
-        if kind in SHARED or holds_only(each, SHARED):
-            continue
         if fields.are_sent(kind):
-            parts = fields.of(each)
-            if parts and not fields.are_frozen(kind):
+            if not fields.are_frozen(kind) and fields.of(each):
                 raise TypeError(_not_frozen(kind))
-            waiting += parts.values()
-        elif kind in classes.own_loads:
-            continue
         elif kind not in PROTECTED and isinstance(each, (MutableMapping, MutableSequence, MutableSet)):
             raise TypeError(
                 f"a map takes only values that it can make read-only, and the class of an object makes a "
                 f"{kind.__name__} of a field. Let it make a list, a dict, a set, or a container of `collections`"
             )
+
+
+def _names_frozen_class(rest: bytes) -> bool:
+    """Whether some bytes begin with the name of a class whose objects are frozen, and hold just what is sent."""
+    if len(rest) < 2 or not rest.startswith(_SHORT_ATOM):
+        return False
+    name = rest[2 : 2 + rest[1]].decode(errors="replace")
+    if name in values.READERS:
+        return True
+    kind = classes.find(name)
+    return _is_frozen_data(cast(Any, kind)) and kind not in classes.own_loads
+
+
+@lru_cache(1024)
+def _is_frozen_data(kind: Any) -> bool:
+    if kind is None:
+        return False
+    if issubclass(kind, Enum):
+        return True
+    has_code = models.is_model(kind) or plain_classes.runs_code(kind)
+    return not has_code and fields.are_sent(kind) and fields.are_frozen(kind)
+
+
+def _parts(value: Any) -> Iterator[Any]:
+    """A decoded value and all that it holds, except for what needs no check, and objects with their own ``load``."""
+    waiting = [value]
+    while waiting:
+        each = waiting.pop()
+        kind: Any = type(each)
+        if kind in SHARED or kind in classes.own_loads or holds_only(each, SHARED):
+            continue
+        yield each
+        if fields.are_sent(kind):
+            waiting += fields.of(each).values()
         elif isinstance(each, Mapping):
             waiting += (*each, *each.values())
         elif isinstance(each, (list, tuple, set, frozenset, deque)):
@@ -63,40 +102,16 @@ def _not_frozen(kind: type) -> str:
     )
 
 
-def keep_unknown_fields(old: Any, new: Any) -> None:
-    """Give the objects in ``new`` the fields that other versions of their classes have written to ``old``.
-
-    Two objects correspond if they have the same class, and the same keys and fields lead to them.
-    """
-    waiting = [(old, new)]
-    while waiting:
-        old, new = waiting.pop()
-        if isinstance(old, dict) and type(new) is dict:
-            old_parts, new_parts = old, new
-        elif fields.are_sent(type(new)) and (known := _fields_as(type(new), old)) is not None:
-            (old_parts, unknown), new_parts = known, fields.of(new)
-            own = unknown_fields.of(new)
-            if unknown:
-                kept = unknown if own is None else unknown | own.fields
-                unknown_fields.keep(new, unknown_fields.Unknown(kept, were_stored=False))
-        else:
-            continue
-        if not holds_only(new_parts, SHARED):
-            waiting += ((old_parts[key], part) for key, part in new_parts.items() if key in old_parts)
+def unknown_fields_in(value: Any) -> tuple[str, ...]:
+    """The fields in a decoded value that only other versions of its classes know, each as ``Class.field``."""
+    return tuple({f"{type(each).__name__}.{name}" for each in _parts(value) for name in _unknown_fields_of(each)})
 
 
-def _fields_as(kind: type, old: Any) -> tuple[dict[Any, Any], dict[Any, Any]] | None:
-    """The known and the unknown fields of a value of this class. It may have stayed a struct."""
-    if type(old) is kind:
-        kept = unknown_fields.of(old)
-        known, unknown = fields.of(old), {} if kept is None else kept.fields
-    elif type(old) is dict and type(name := old.get(STRUCT)) is Atom and classes.find(name) is kind:
-        match = Match(kind, old)
-        known, unknown = match.attributes, match.unknown
-    else:
-        return None
-    if hasattr(kind, "__attrs_attrs__"):  # Such a class is offered all attributes that arrive.
+def _unknown_fields_of(value: Any) -> list[Any]:
+    kind = type(value)
+    kept = unknown_fields.of(value)
+    names = [] if kept is None else list(kept.fields)
+    if hasattr(kind, "__attrs_attrs__") and fields.are_sent(kind):  # Such a class takes all attributes that arrive.
         declared = {CACHED_HASH, *(field.name for field in kind.__attrs_attrs__)}
-        others = [name for name in known if name not in declared and not is_erased(kind, name)]
-        unknown = unknown | {Atom(name): known[name] for name in others}
-    return known, unknown
+        names += [name for name in fields.of(value) if name not in declared and not is_erased(kind, name)]
+    return names

@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack, closing, suppress
 from contextvars import Context
 from functools import partial
 from hashlib import sha256
-from itertools import chain
+from itertools import chain, islice
 from typing import Any, Final
 from urllib.parse import quote, unquote
 
@@ -21,7 +21,7 @@ from barrel_p2p.copies.service import Copies
 from barrel_p2p.copies.sharing import Copy, Storage
 from barrel_p2p.copies.syncing import CATCH_UP_S
 from barrel_p2p.disk.disk import Disk
-from barrel_p2p.disk.jobs import Job, Steps
+from barrel_p2p.disk.jobs import Job, Steps, take
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import ConfigError, NotConnected
@@ -31,20 +31,21 @@ from barrel_p2p.maps.erlang_copies import ErlangCopies
 from barrel_p2p.maps.file_checks import FileChecks
 from barrel_p2p.maps.map import ReplicatedMap
 from barrel_p2p.maps.pruning import Pruning
+from barrel_p2p.maps.views import Views, value_codec
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.hyparview.events import Left, Notification
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.installers import Installers
 from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.expiry import MAX_TTL_MS, ExpiringState
-from barrel_p2p.replication.hlc import Clock, pack
+from barrel_p2p.replication.hlc import WallClock, pack
 from barrel_p2p.replication.map_state import MAX_ENTRIES, OVERLAP_MS, TOMBSTONE_TTL_MS, MapState
 from barrel_p2p.replication.ormap import MAX_BYTES
 from barrel_p2p.replication.replica_events import WriterReturned
 from barrel_p2p.replication.service import Replication, check_anti_entropy
 from barrel_p2p.replication.wire import Rules
 from barrel_p2p.support.repeat_log import RepeatLog
-from barrel_p2p.support.tasks import cancel_and_wait, start_task
+from barrel_p2p.support.tasks import Tasks, cancel_and_wait, start_task
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.maps")
@@ -140,8 +141,10 @@ class MapsService(NodeService):
         self._is_node_ready = is_node_ready
         self._context = context
         self._replication = replication
+        self._value_codec = value_codec(context.options)
         self.opened: dict[Atom, tuple[ReplicatedMap, MapOptions]] = {}
         self._opening: dict[Atom, tuple[Steps[None], MapOptions]] = {}  # with their remaining steps
+        self._openers = Tasks(context.runtime.loop)  # They take those steps for ``aopen``.
         self._catching_up: dict[Atom, asyncio.Task[None]] = {}
         self._retrying: dict[Atom, asyncio.Task[None]] = {}  # after those have given up, until the map is closed
         self._awaited_until: dict[Atom, float] = {}  # by ``aopen``
@@ -153,7 +156,8 @@ class MapsService(NodeService):
         self._copies = copies
         self._holders = copies.holders
         self.status: Final = copies.status
-        self._calendar_clock = Clock()  # of the maps whose keys expire
+        # An entry stays until its map is closed, and the time has passed its last stamp.
+        self._calendar_clocks: dict[Atom, WallClock] = {}  # of the maps whose keys may expire
         self._started_ms = context.wall_ms()
         self._has_closed_a_map = False
         self.syncing = copies.syncing
@@ -184,6 +188,20 @@ class MapsService(NodeService):
             self._installers.remember(name)
             return chain(self._remaining_steps(name), self._replace_validator(name, known[1], options))
         return self._remaining_steps(name)
+
+    async def open(self, name: Atom, options: MapOptions) -> None:
+        """An opening belongs to the node, whose readiness may wait for it. So it goes on if its caller is cancelled."""
+        steps = iter(self.steps_to_open(name, options))
+        if not list(islice(steps, 1)):  # Most maps open without a wait. A job that is skipped here comes again.
+            return
+        opener = self._openers.start(take(steps), Context())
+        try:
+            await asyncio.wait([opener])
+        except asyncio.CancelledError:
+            opener.add_done_callback(partial(_report_failure, name))
+            raise
+        if not opener.cancelled():
+            opener.result()
 
     def _remaining_steps(self, name: Atom) -> Iterable[Job | None]:
         return self._opening[name][0] if name in self._opening else ()
@@ -220,6 +238,7 @@ class MapsService(NodeService):
                 options.anti_entropy_ms,
                 self.syncing,
                 self.file_checks,
+                Views(name, self._context.codec, self._value_codec),
             )
             self.opened[name] = opened, options
             if pruning is not None:
@@ -231,7 +250,7 @@ class MapsService(NodeService):
             self._follow_ttl(name)
             self._start_catch_up(opened)
             if undelivered:
-                opened._inherit(undelivered)
+                opened._writer.inherit(undelivered)
         finally:
             del self._opening[name]
             if name not in self.opened or not (self.status.awaits_cluster or self.syncing.sources.of(name)):
@@ -241,7 +260,7 @@ class MapsService(NodeService):
         is_client = self._context.is_client
         storage = Storage.FILE if options.persist and not is_client else Storage.MEMORY  # A client's files end with it.
         receipts = opened._flushing if is_client else None
-        end, writes_since = opened._end_replica, opened._writes_since
+        end, writes_since = opened._end_replica, opened._writer.writes_since
         return Copy(opened._replica, "map", opened.name, storage, end, writes_since, receipts, options.ttl_ms)
 
     def _first_stamp(self) -> int:
@@ -255,14 +274,15 @@ class MapsService(NodeService):
     def _new_state(self, name: Atom, options: MapOptions, pruning: Pruning | None) -> MapState:
         make: Callable[..., MapState] = MapState
         if options.ttl_ms is not None or self._context.is_client:
-            calendar_ms, calendar_clock = self._context.calendar.wall_ms, self._calendar_clock
+            calendar_ms, calendar_clock = self._context.calendar.wall_ms, self._calendar_clock(name)
             make = partial(ExpiringState, ttl_ms=options.ttl_ms, calendar_ms=calendar_ms, calendar_clock=calendar_clock)
+        check = None if pruning is None else pruning.check
         return make(
             self._context.name,
             self._context.wall_ms(),
             clock=self._replication.clock,
             validator=options.validator,
-            rules=Rules(check=None if pruning is None else pruning.check, max_value_bytes=options.max_value_bytes),
+            rules=Rules(check=check, max_value_bytes=options.max_value_bytes, codec=self._value_codec),
             tombstone_ttl_ms=options.tombstone_ttl_ms,
             max_entries=options.max_entries,
             max_bytes=options.max_bytes,
@@ -272,6 +292,14 @@ class MapsService(NodeService):
             on_refusal=partial(self._warn_of_refusal, name),
             catches_up=True,
         )
+
+    def _calendar_clock(self, name: Atom) -> WallClock:
+        """A map that is opened again must stamp above its earlier writes."""
+        now = pack(self._context.calendar.wall_ms())
+        for closed in self._calendar_clocks.keys() - self.opened.keys() - self._opening.keys():
+            if self._calendar_clocks[closed].last < now:
+                del self._calendar_clocks[closed]
+        return self._calendar_clocks.setdefault(name, WallClock())
 
     def _warn_of_refusal(self, name: Atom, reason: str) -> None:
         """A client logs nothing, because no writer relies on its copy."""
@@ -366,6 +394,8 @@ class MapsService(NodeService):
             with suppress(TimeoutError):
                 async with self._context.timeout(self._awaited_until[name] - self._context.now()):
                     await asyncio.wait([task])
+        if name in self.opened and not self.opened[name][0]._has_caught_up:
+            self.opened[name][0]._aopen_has_given_up = True
 
     async def _catch_up(self, opened: ReplicatedMap) -> None:
         """Each new copy does this, so that later ones can rely on it, and needn't ask every holder."""
@@ -443,6 +473,7 @@ class MapsService(NodeService):
         finally:
             self.is_stopped = True
             async with AsyncExitStack() as stack:  # takes each step even if another one fails or is cancelled
+                stack.push_async_callback(self._openers.end)
                 stack.push_async_callback(self.file_checks.stop)
                 stack.push_async_callback(self.deletions.close)
                 for opened, _ in self.opened.values():
@@ -451,6 +482,11 @@ class MapsService(NodeService):
                 for name in [*self.opened, *self._opening]:
                     self.close(name, delivers=False)
                 self._refusals.close()
+
+
+def _report_failure(name: Atom, opener: asyncio.Task[None]) -> None:
+    if not opener.cancelled() and (error := opener.exception()) is not None:
+        log.error("the map %s could not be opened, and its caller has left: %s", name, error)
 
 
 def stored_name(name: str) -> str:

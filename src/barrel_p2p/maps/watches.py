@@ -34,7 +34,7 @@ else:
 
 
 Copy = Callable[[Any], Any]
-Read = Callable[[Entry], Any]
+Read = Callable[[Any], Any]  # It gets a live entry.
 HasExpired = Callable[[Entry], bool]
 
 

@@ -13,7 +13,7 @@ from barrel_p2p.membership.peer import Peer, PeerChanged
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.replication.driver import ReplicaDriver
 from barrel_p2p.replication.replica_events import Outcome
-from barrel_p2p.support.tasks import start_task
+from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.support.waiting import wait_until
 from barrel_p2p.term.types import Atom
 
@@ -62,10 +62,17 @@ async def _pull(membership: Membership, replica: ReplicaDriver, node: Atom, chan
     relay = _relay_to(membership, node)
     if relay is None:
         return "failed"
-    outcome = await replica.pull(node, relay=relay)
-    if outcome == "failed":
+    relayed = start_task(replica.pull(node, relay=relay))
+    relayed.add_done_callback(lambda _: changed.set())
+    try:
+        await wait_until(lambda: relayed.done() or (table[node].is_connected and table[node].is_responsive), changed)
+    finally:
+        await cancel_and_wait(relayed)
+    if relayed.cancelled():  # The direct path works again, and the relay may never reach the node.
+        return await replica.pull(node)
+    if relayed.result() == "failed":
         membership.relays.failed(node, relay)
-    return outcome
+    return relayed.result()
 
 
 def _relay_to(membership: Membership, node: Atom) -> Atom | None:

@@ -83,10 +83,9 @@ class Gossip:
         is_kept = early.keeps_broadcasts
         if is_kept:
             early.keep_broadcast(partial(driver.submit, name, packed), len(packed))
-        else:
-            driver.submit(name, packed)
+        only_waits = not is_kept and driver.submit(name, packed)
         driver.deliver_here(name, packed)
-        if (process := caller_in(self._context.runtime)) is not None:
+        if not only_waits and (process := caller_in(self._context.runtime)) is not None:
             for gate in [early.gate] if is_kept and early.gate.closed else driver.gates():
                 process.suspend(gate)
 

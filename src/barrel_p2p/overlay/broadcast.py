@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from functools import partial
 from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
+from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import IN_ORDER, Channel, Urgency
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.distribution.peer_driver import PeerDriver
@@ -25,7 +25,8 @@ from barrel_p2p.metrics.instruments import (
 )
 from barrel_p2p.overlay.hyparview.events import Notification, PeerUp, TrafficSeen
 from barrel_p2p.overlay.pacer import Pacer
-from barrel_p2p.overlay.plumtree import events
+from barrel_p2p.overlay.plumtree import bundles, events
+from barrel_p2p.overlay.plumtree.bundles import broadcasts_in, is_bundle, new_bundle_id, number_of, part_ids
 from barrel_p2p.overlay.plumtree.machine import Plumtree, PlumtreeConfig, new_id
 from barrel_p2p.overlay.plumtree.wire import PROCESS, PlumtreeWire
 from barrel_p2p.process.backpressure.gates import Gate
@@ -40,6 +41,7 @@ log = logging.getLogger("barrel_p2p.membership")
 BROADCAST = Atom("plumtree_broadcast")
 Handler = Callable[[Any, str | None], None]
 
+LIBRARY_PREFIX: Final = "barrel_p2p"  # of the library's own tags
 LATE_ANNOUNCEMENT_S = 0.2  # In this time, a broadcast reaches a silent peer's other neighbours.
 AROUND_BYTES = 100  # of a message beside its payload, roughly
 _LOSSES = {
@@ -74,12 +76,28 @@ class _Tag(Struct, frozen=True):
 _PROGRAM_TAG: Final = _Tag(None, TagPolicy())  # It has only subscribers.
 
 
+class _Waiting(Struct, eq=False):
+    """The encoded broadcasts of one tag that may wait in the ``Pacer``. A call sends them."""
+
+    send: Callable[[Atom, list[bytes]], None]
+    tag: Atom
+    parts: list[bytes]
+    size: int
+
+    def __call__(self) -> None:
+        self.send(self.tag, self.parts)
+
+    def takes(self, tag: Atom, size: int) -> bool:
+        return tag == self.tag and len(self.parts) < bundles.MAX_PARTS and self.size + size <= bundles.MAX_BYTES
+
+
 class BroadcastDriver(PeerDriver):
     """Drives ``Plumtree``, and delivers each broadcast to the handler and the subscribers of its tag.
 
     Attributes:
         pacer: Holds broadcasts back while this node makes many.
         known_since: Returns the earliest time at which a neighbour is known to have run. Membership sets it.
+        without_columns: Returns a payload for a neighbour without ``Feature.COLUMNS``. Replication sets it.
     """
 
     def __init__(self, context: ServiceContext, membership: PeerDriver, is_silent: Callable[[str], bool]) -> None:
@@ -96,6 +114,7 @@ class BroadcastDriver(PeerDriver):
         self.wire = PlumtreeWire(context.name, context.codec)
         self._loss_log = RepeatLog(log, logging.WARNING, context.runtime.loop)
         self.known_since: Callable[[Atom], float] = lambda peer: context.now()
+        self.without_columns: Callable[[Any], Any] = lambda payload: payload
         self.subscribers: dict[str, Subscribers] = {}
         self.listeners = Listeners(context)
         self.pacer = Pacer(context, self._neighbours)
@@ -128,17 +147,34 @@ class BroadcastDriver(PeerDriver):
         if tag in self.subscribers or tag in self._tags:
             self._deliver(tag, self._context.codec.decode(packed), None)  # a copy, because they may change it
 
-    def submit(self, tag: Atom, packed: bytes) -> None:
-        """Broadcast an encoded term to the other nodes. It may wait for further broadcasts."""
+    def submit(self, tag: Atom, packed: bytes) -> bool:
+        """Broadcast an encoded term to the other nodes. It may wait for further broadcasts, and share their bundle.
+
+        Return whether it has only joined a bundle that goes on waiting. No channel has become busier then.
+        """
+        last, size = self.pacer.last, len(packed)
+        if type(last) is _Waiting and last.takes(tag, size):
+            last.parts.append(packed)
+            last.size += size
+            self.pacer.grow(size)
+            return self.pacer.last is last
         for channel in self._neighbours():
             channel.needs_flush = True
-        payload = self._context.codec.decode(packed)
-        self.pacer.submit(partial(self.spread, tag, payload, packed), AROUND_BYTES + len(packed))
+        self.pacer.submit(_Waiting(self._spread_parts, tag, [packed], size), AROUND_BYTES + size)
+        return False
 
-    def spread(self, tag: Atom, payload: Any, packed: bytes | None = None) -> None:
-        """Send a broadcast to the other nodes now, ahead of those that wait. ``packed`` is its encoding."""
-        packed = packed or passing_on(self._context.codec.encode, payload)
-        gossip = events.Gossip(new_id(self._context.rng), tag, payload, len(packed), packed)
+    def _spread_parts(self, tag: Atom, parts: list[bytes]) -> None:
+        if len(parts) == 1:
+            self._spread(new_id(self._context.rng), tag, self._context.codec.decode(parts[0]), parts[0])
+        else:
+            self._spread(new_bundle_id(self._context.rng, len(parts)), tag, parts, self._context.codec.encode(parts))
+
+    def spread(self, tag: Atom, payload: Any) -> None:
+        """Send a broadcast to the other nodes now, ahead of those that wait."""
+        self._spread(new_id(self._context.rng), tag, payload, passing_on(self._context.codec.encode, payload))
+
+    def _spread(self, id: bytes, tag: Atom, payload: Any, packed: bytes) -> None:
+        gossip = events.Gossip(id, tag, payload, len(packed), packed)
         if self._busy:  # A handler may be about to send, and must not pass this. No other action depends on it.
             self._take(gossip)
         else:
@@ -196,7 +232,7 @@ class BroadcastDriver(PeerDriver):
         if message is None or (type(message) is events.IHave and self.machine.has_seen(message.id)):
             return
         if type(message) is events.Gossip:
-            self._context.telemetry.count(GOSSIP_RECEIVED, channel.name)
+            self._context.telemetry.count(GOSSIP_RECEIVED, channel.name, by=broadcasts_in(message.id))
         self.tell(events.MessageReceived(channel.name, message))
 
     def _perform(self, action: events.Action) -> None:
@@ -205,13 +241,17 @@ class BroadcastDriver(PeerDriver):
             self._send_message(Atom(action.peer), action.message)
         elif type(action) is events.Deliver:
             if action.peer is not None:  # Ours were delivered when they were published.
-                self._deliver(action.tag, action.payload, action.peer)
+                self._deliver_each(action)
+        elif type(action) is events.SendPart:
+            self._send_parts(Atom(action.peer), action.bundle, [action.id])
         elif type(action) is events.Missed:
-            self._lost(action.peer, action.reason)
+            self._lost(action.peer, action.reason, action.count)
         elif type(action) is events.Hint:
             self._membership.tell(TrafficSeen(action.peer))
 
     def _send_message(self, peer: Atom, message: events.Message) -> None:
+        if isinstance(message, (events.Gossip, events.IHave)) and is_bundle(message.id) and self._lacks_bundles(peer):
+            return self._send_singly(peer, message)
         urgency = IN_ORDER  # also for an IHave, or the peer would request a broadcast that is still on its way
         if type(message) is events.Gossip:
             policy = self._tags.get(message.tag, _PROGRAM_TAG).policy
@@ -224,9 +264,9 @@ class BroadcastDriver(PeerDriver):
                 message = self._form_for(peer, message, policy)
         count = self._context.telemetry.count
         if type(message) is events.Gossip:
-            count(GOSSIP_SENT)
+            count(GOSSIP_SENT, by=broadcasts_in(message.id))
         elif type(message) is events.IHave:
-            count(IHAVE_SENT)
+            count(IHAVE_SENT, by=broadcasts_in(message.id))
         else:
             count(GRAFT_SENT if type(message) is events.Graft else PRUNE_SENT, peer)
             urgency = Urgency.BEFORE_LATER
@@ -236,6 +276,23 @@ class BroadcastDriver(PeerDriver):
             log.warning("%s misses a broadcast: %s", peer, error, extra={"peer": peer})
             count(GOSSIP_DROPPED, peer, "too_large")
 
+    def _lacks_bundles(self, peer: Atom) -> bool:
+        """A peer that is still being dialled may lack them too."""
+        channel = self._context.channel(peer)
+        return channel is None or not channel.understands(Feature.BUNDLES)
+
+    def _send_singly(self, peer: Atom, bundle: events.Gossip | events.IHave) -> None:
+        if isinstance(bundle, events.Gossip):
+            return self._send_parts(peer, bundle, part_ids(bundle.id))
+        for id in part_ids(bundle.id):
+            self._send_message(peer, events.IHave(id))
+
+    def _send_parts(self, peer: Atom, bundle: events.Gossip, ids: list[bytes]) -> None:
+        parts = self.wire.payload_of(bundle)
+        for id in ids:
+            if (part := self.wire.part_of(id, bundle.tag, parts[number_of(id)])) is not None:
+                self._send_message(peer, part)
+
     def _announce_late(self, peer: Atom, id: bytes) -> None:
         """A peer asks its first announcer. That should be another neighbour, since we may not hear the request."""
         self._late.start((peer, id), LATE_ANNOUNCEMENT_S, self._send_message, peer, events.IHave(id))
@@ -244,24 +301,38 @@ class BroadcastDriver(PeerDriver):
         """The broadcast, a part of it, or only its announcement."""
         channel = self._context.channel(peer)
         if channel is None:
-            return message
+            return self._without_columns(message)
         if channel.gate.closed and (policy.is_idempotent or not self._queues(channel, message)):
             return events.IHave(message.id)  # the peer requests it when it has caught up
-        if policy.trim is not None and channel.is_client:
+        if policy.trim is not None and channel.is_client and not is_bundle(message.id):
             part = policy.trim(self.wire.payload_of(message), peer)
             return replace(message, payload=part, packed=None)
-        return message
+        return message if channel.understands(Feature.COLUMNS) else self._without_columns(message)
+
+    def _without_columns(self, message: events.Gossip) -> events.Gossip:
+        if not message.tag.startswith(LIBRARY_PREFIX):
+            return message
+        return replace(message, payload=self.without_columns(self.wire.payload_of(message)), packed=None)
 
     def _queues(self, channel: Channel, message: events.Gossip) -> bool:
         """Whether a broadcast waits in a busy channel. In a burst it would leave the cache before it is requested."""
         if channel.connection.queued + message.size <= self._context.options.send_hard_limit // 2:
             return True
-        self._lost(channel.name, "overflow")
+        self._lost(channel.name, "overflow", broadcasts_in(message.id))
         return False
 
-    def _lost(self, peer: str, reason: str) -> None:
-        self._context.telemetry.count(GOSSIP_DROPPED, peer, reason)
+    def _lost(self, peer: str, reason: str, count: int) -> None:
+        self._context.telemetry.count(GOSSIP_DROPPED, peer, reason, by=count)
         self._loss_log.log(reason, _LOSSES[reason] % peer, extra={"peer": peer, "reason": reason})
+
+    def _deliver_each(self, action: events.Deliver) -> None:
+        if not is_bundle(action.id):
+            return self._deliver(action.tag, action.payload, action.peer)
+        if action.tag not in self._tags and action.tag not in self.subscribers:
+            return
+        for number, packed in enumerate(action.payload):
+            if number not in action.delivered and (part := self.wire.part_of(action.id, action.tag, packed)):
+                self._deliver(action.tag, part.payload, action.peer)
 
     def _deliver(self, tag: str, payload: Any, peer: str | None) -> None:
         handler = self._tags.get(tag, _PROGRAM_TAG).handler
@@ -269,6 +340,6 @@ class BroadcastDriver(PeerDriver):
             handler(payload, peer)
         subscribers = self.subscribers.get(tag)
         if subscribers is not None:
-            subscribers.tell((BROADCAST, (Atom(tag), payload)))
+            subscribers.tell((BROADCAST, (tag if type(tag) is Atom else Atom(tag), payload)))
             if peer is not None:
                 self.listeners.count_unpaced(subscribers, payload)

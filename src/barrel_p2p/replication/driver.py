@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -25,12 +25,13 @@ from barrel_p2p.process.call import GEN_CALL
 from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.replication import replica_events as events
 from barrel_p2p.replication.batches import Batches
+from barrel_p2p.replication.columns import is_columns
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.joiner import Joiner
 from barrel_p2p.replication.receipts import EqualBuckets, MissingEntries, Receipt
 from barrel_p2p.replication.relayed_paths import RelayedPaths
 from barrel_p2p.replication.replica import Replica
-from barrel_p2p.replication.wire import DELTA, delta_parts, delta_slices
+from barrel_p2p.replication.wire import DELTA, delta_parts, delta_slices, in_map_form, keys_in
 from barrel_p2p.support.blocks import contextmanager
 from barrel_p2p.support.futures import set_result, waiting_in
 from barrel_p2p.support.slices import in_slices
@@ -171,11 +172,16 @@ class ReplicaDriver(PeerDriver):
 
     # --- handing over -------------------------------------------------------------------------------------------------
 
-    async def deliver(self, peer: Atom, since: int) -> bool:
-        """Send the writes from the stamp ``since`` on to a node. Return whether it has merged them."""
+    async def deliver(self, peer: Atom, since: int, *, has_writes: bool = True) -> bool:
+        """Send the writes from the stamp ``since`` on to a node. Return whether it has merged them.
+
+        Without ``has_writes``, this copy only may know more than the others. The node then needn't pass it on at once.
+        """
         if not await self._context.ping(peer, STOP_PEER_TIMEOUT_S):  # dials
             return False
-        self.tell(events.DeliveryAsked(peer, since))
+        channel = self._context.channel(peer)
+        is_passed_on = has_writes and channel is not None and channel.understands(Feature.DELIVERIES)
+        self.tell(events.DeliveryAsked(peer, since, is_passed_on))
         return await self._flush(peer)
 
     def begin_hand_over(self) -> int | None:
@@ -259,7 +265,7 @@ class ReplicaDriver(PeerDriver):
         except Exception:  # The write has happened.
             self._failed(changes)
 
-    def _spread(self, delta: Mapping[Any, Any]) -> None:
+    def _spread(self, delta: Any) -> None:
         self._broadcasts.spread(self._name, (DELTA, self._context.name, delta))
 
     def send(self, peers: Sequence[Atom], deltas: Iterable[Any]) -> None:
@@ -347,7 +353,7 @@ class ReplicaDriver(PeerDriver):
 
     def _broadcast(self, payload: tuple[Atom, Atom, Any]) -> None:
         kind, _, delta = payload
-        if self._joins_deltas and kind == DELTA:
+        if self._joins_deltas and kind == DELTA and not is_columns(delta):
             self.joiner.add_delta(delta)
         else:
             self._broadcasts.publish(self._name, payload)
@@ -370,6 +376,8 @@ class ReplicaDriver(PeerDriver):
                 self._context.defer(partial(self.tell, events.WriteAsked(operation)))
 
     def _send_or_batch(self, peer: Atom, message: tuple[Any, ...]) -> None:
+        if self._has_entries(message) and not self._relayed_paths.takes_columns(peer):
+            message = (*message[:2], in_map_form(message[2], self._context.codec))
         channel = self._context.channel(peer)
         if channel is not None and not channel.is_python and self._has_entries(message):
             self._batches.add(peer, message[2])
@@ -377,9 +385,9 @@ class ReplicaDriver(PeerDriver):
             self._send_what_fits(peer, message)
 
     def _has_entries(self, message: tuple[Any, ...]) -> bool:
-        return self._slices is not None and message[0] == "full_sync" and isinstance(message[2], Mapping)
+        return self._slices is not None and message[0] == "full_sync" and bool(keys_in(message[2]))
 
-    def _send_delta(self, peer: Atom, delta: Mapping[Any, Any]) -> None:
+    def _send_delta(self, peer: Atom, delta: Any) -> None:
         self._send_what_fits(peer, (Atom("full_sync"), self._context.name, delta))
 
     def _send_what_fits(self, peer: Atom, message: tuple[Any, ...]) -> None:
@@ -389,7 +397,7 @@ class ReplicaDriver(PeerDriver):
         except EncodeError as error:
             halves = None
             if self._has_entries(message):
-                halves = delta_slices(message[2], (len(message[2]) + 1) // 2)
+                halves = delta_slices(message[2], (len(keys_in(message[2])) + 1) // 2)
             if halves is None:
                 text = "%s misses a part of %s: %s"
                 log.warning(text, peer, self._name, error, extra={"peer": peer})

@@ -17,21 +17,26 @@ keeps the latest of them, because ``prune_on_peer_down`` spares a key that a sec
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Mapping
 from typing import Any, Final
 
 from msgspec import Struct
 from msgspec.structs import replace
 
-from barrel_p2p.replication.hlc import DAY
+from barrel_p2p.replication.hlc import DAY, to_term
+from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.keys import canonical, is_same, term_key
 from barrel_p2p.term.size import weigh
+from barrel_p2p.term.stored import decode_without_objects
 from barrel_p2p.term.types import Atom
 
 MAX_NODES: Final = 64  # dots that an entry keeps; hardly ever do more nodes share a key
 BUCKETS: Final = 1024  # of keys, by the upper 10 bits of the key's hash
 BUCKET_SHIFT: Final = 54
 OVERHEAD_BYTES: Final = 240  # of an entry and its places in the tables, beside its key and value
+UNREAD: Final = object()  # in place of a view
+
+_codec: Final = Codec(exact_empty_str=True, max_bytes=(1 << 32) - 1)
 
 
 class Entry(Struct, eq=False, gc=False):
@@ -48,7 +53,6 @@ class Entry(Struct, eq=False, gc=False):
             doesn't count, because it may differ between replicas that agree. The map sets the digest if it is 0.
         size: About how many bytes the entry takes in memory. The map sets it, unless it was measured before.
         encoded: The bytes of the encoded key and value, if they were measured and are small. Otherwise 0.
-        is_shared: A map has replaced ``value`` by an equal, read-only one, which all its readers get.
     """
 
     key: Any
@@ -60,11 +64,15 @@ class Entry(Struct, eq=False, gc=False):
     digest: int = 0
     size: int = 0
     encoded: int = 0
-    is_shared: bool = False
 
     @property
     def live(self) -> bool:
         return self.node is not None
+
+    @property
+    def content(self) -> Any:
+        """The value in the form that its table takes and sends."""
+        return self.value
 
     def dots(self) -> dict[Atom, int]:
         """The greatest stamp of the winner, and of each other writer that the entry remembers."""
@@ -76,14 +84,38 @@ class Entry(Struct, eq=False, gc=False):
         if not isinstance(other, Entry):
             return NotImplemented
         mine, theirs = (self.index, self.stamp, self.dots()), (other.index, other.stamp, other.dots())
-        return mine == theirs and is_same(self.value, other.value)
+        return mine == theirs and is_same(self.content, other.content)
 
     __hash__ = None  # type: ignore[assignment]  # the value may be anything
 
     def __repr__(self) -> str:
         if self.node is None:
             return f"Tombstone({self.key!r}, {self.stamp >> 32}.{self.stamp & 0xFFFFFFFF})"
-        return f"Entry({self.key!r}, {self.value!r:.80}, {self.dots()!r})"
+        return f"Entry({self.key!r}, {self.content!r:.80}, {self.dots()!r})"
+
+
+class Packed(Entry):
+    """A live entry that holds its value encoded, as those of a program's maps do.
+
+    So no class of the program runs when the entry is merged, sent or stored. Its readers, in any thread, fill in the
+    last two attributes. Take the encoding from ``content``, because ``value`` is None after ``hold_only``.
+
+    Attributes:
+        view: The read-only object that all readers share, or ``UNREAD``.
+        unknown_fields: The fields that a read has found, and that this node's classes lack.
+    """
+
+    view: Any = UNREAD
+    unknown_fields: tuple[str, ...] = ()
+
+    @property
+    def content(self) -> bytes:
+        return self.value or _codec.encode(self.view)
+
+    def hold_only(self, view: bytes | str) -> None:
+        """Keep a view in place of the encoding, which is a mere copy of it."""
+        self.view = view
+        self.value = None  # This comes last, because other threads read too.
 
 
 def live_entry(key: Any, value: Any, node: Atom, stamp: int) -> Entry:
@@ -93,6 +125,11 @@ def live_entry(key: Any, value: Any, node: Atom, stamp: int) -> Entry:
 def tombstone(key: Any, stamp: int) -> Entry:
     """Removes the values of the key whose stamps are smaller."""
     return Entry(key, term_key(key), None, None, stamp)
+
+
+def dots_term(dots: Mapping[Atom, int]) -> dict[tuple[Atom, Any], bool]:
+    """``#{{Node, Timestamp} => true}``."""
+    return {(node, to_term(stamp)): True for node, stamp in dots.items()}
 
 
 def size_of(key: Any, value: Any) -> int:
@@ -112,7 +149,7 @@ def join(mine: Entry, other: Entry) -> Entry:
     if other.node == mine.node and other.stamp > mine.stamp and mine.more is None and other.more is None:
         return replace(other, key=mine.key, index=mine.index)
     if other.stamp == mine.stamp and other.node == mine.node:
-        winner = other if _greater(other.value, mine.value) else mine
+        winner = other if _greater(other, mine) else mine
         if winner is mine and other.more is None:
             return mine
     else:
@@ -145,12 +182,17 @@ def keep_recent(others: dict[Atom, int], winner: int) -> dict[Atom, int]:
     return dict([latest, *(dot for dot in earlier if dot[1] >= oldest)])
 
 
-def _greater(one: Any, other: Any) -> bool:
-    """Whether ``one`` wins over ``other``, which has the same dot."""
+def _greater(one: Entry, other: Entry) -> bool:
+    """Whether the value of ``one`` wins over that of ``other``, which has the same dot."""
     try:
-        return not is_same(one, other) and canonical(one) > canonical(other)
+        return not is_same(one.content, other.content) and _rank(one) > _rank(other)
     except ValueError:
         return False  # values nested too deeply for an order, which only a faulty node writes
+
+
+def _rank(entry: Entry) -> bytes:
+    """One value may have several encodings, for example after its way through an Erlang node."""
+    return canonical(decode_without_objects(_codec, entry.content) if type(entry) is Packed else entry.value)
 
 
 def bucket_shift(count: int) -> int:

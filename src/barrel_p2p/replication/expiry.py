@@ -14,7 +14,7 @@ remembers the time, and answers each such value that another copy offers with a 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sized
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -24,15 +24,16 @@ from msgspec.structs import replace
 from barrel_p2p.errors import EncodeError
 from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE, Applied
 from barrel_p2p.replication.entry import OVERHEAD_BYTES, Entry, tombstone
-from barrel_p2p.replication.hlc import Clock, pack
+from barrel_p2p.replication.hlc import WallClock, is_far_ahead, pack
 from barrel_p2p.replication.map_state import MapState
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.stamp_queue import StampQueue
-from barrel_p2p.replication.wire import delta_parts
+from barrel_p2p.replication.wire import delta_parts, keys_in
 from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom
 
 MAX_TTL_MS: Final = 100 * 365 * 86_400_000  # A century keeps the timers within the range of every event loop.
+AROUND_PAIR_BYTES: Final = 64  # An entry weighs its key and value as a tuple, which columns don't have.
 
 
 class Expire(Struct, frozen=True):
@@ -46,7 +47,7 @@ class ExpiringState(MapState):
 
     Args:
         calendar_ms: The wall time that counts from then on. A test may set it ahead, and stamps must move with it.
-        calendar_clock: Makes those stamps, so that they don't drag the node's other tables along.
+        calendar_clock: Makes those stamps. It is this map's own, so the writers of other tables can't prolong its keys.
 
     Attributes:
         by_age: The live entries, once they have had a lifetime.
@@ -61,9 +62,11 @@ class ExpiringState(MapState):
         *,
         ttl_ms: int | None,
         calendar_ms: Callable[[], int],
-        calendar_clock: Clock,
+        calendar_clock: WallClock,
         **options: Any,
     ) -> None:
+        if ttl_ms is not None:
+            options["clock"], wall_ms = calendar_clock, calendar_ms()
         super().__init__(node, wall_ms, **options)
         self.ttl_ms: int | None = None
         self.by_age = StampQueue()
@@ -80,7 +83,6 @@ class ExpiringState(MapState):
             self.seen.give_up_spans()
             self.map.sort_by_age(self.by_age)
             self._rules = replace(self._rules, check=self._check)
-            self._calendar_clock.restore(self.clock.last)
             self.clock = self._calendar_clock
         self.ttl_ms = ttl_ms
 
@@ -97,6 +99,19 @@ class ExpiringState(MapState):
         if type(operation) is Expire:
             return self._expire(operation.below)
         return super().write(operation, self._time(wall_ms))
+
+    def stamp_over(self, stamp: int, wall_ms: int) -> int:
+        if self._floor and self._would_prolong(self._floor, wall_ms):
+            self._floor = 0
+        return super().stamp_over(stamp, wall_ms)
+
+    def _stamp_above(self, seen: int, wall_ms: int) -> Applied:
+        wall_ms = self._time(wall_ms)
+        return Applied() if self._would_prolong(seen, wall_ms) else super()._stamp_above(seen, wall_ms)
+
+    def _would_prolong(self, stamp: int, wall_ms: int) -> bool:
+        """Whether keys would live too long above an earlier stamp of this node. No span requires that here."""
+        return self.ttl_ms is not None and is_far_ahead(stamp, wall_ms)
 
     def _expire(self, below: int) -> Applied:
         expired = self.by_age.take_below(below, FORGOTTEN_AT_ONCE)
@@ -117,11 +132,11 @@ class ExpiringState(MapState):
         """Expired values must not keep others out while they wait for their timer."""
         freed: list[Change] = []
         below = self.expired_below()
-        if isinstance(delta, Sized) and self.by_age.may_have_below(below):
-            size = OVERHEAD_BYTES * len(delta)
+        if self.by_age.may_have_below(below) and (count := len(keys_in(delta))):
+            size = (OVERHEAD_BYTES + AROUND_PAIR_BYTES) * count
             with suppress(EncodeError):  # The merge refuses such a term.
                 size += weigh(delta)
-            while not self.map.has_room_for(len(delta), size) and (changes := self._expire(below).changes):
+            while not self.map.has_room_for(count, size) and (changes := self._expire(below).changes):
                 freed += changes
         return freed
 

@@ -92,3 +92,20 @@ class Clock:
         """Stamp above ``stamp``, which is one of our own from an earlier incarnation."""
         if stamp > self.last and stamp >> 32 <= MAX_WALL_MS:
             self.last = stamp
+
+
+class WallClock(Clock):
+    """The clock of a map whose keys expire, so that its stamps are read as times.
+
+    It goes back when it is over ``MAX_AHEAD_MS`` ahead, as after a correction of the wall clock. A write still wins
+    over the entry that it replaces.
+    """
+
+    def now(self, wall: int) -> int:
+        if is_far_ahead(self.last, wall):
+            self.last = 0
+        return super().now(wall)
+
+
+def is_far_ahead(stamp: int, wall: int) -> bool:
+    return stamp >> 32 > wall + MAX_AHEAD_MS

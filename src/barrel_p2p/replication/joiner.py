@@ -1,7 +1,8 @@
 """Joins the writes of a busy node to one map into few deltas, while they wait in the ``Pacer``.
 
 A write joins only the latest broadcast that waits, and never replaces an entry there. So other nodes see each write,
-and the writes to all maps keep their order. A joined delta is an ordinary one, also for Erlang nodes.
+and the writes to all maps keep their order. A joined delta is an ordinary one. It leaves as columns,
+unless one of its writes has come in the map form.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from typing import Any
 from msgspec import Struct
 
 from barrel_p2p.overlay.pacer import Pacer
+from barrel_p2p.replication.columns import write_columns
 from barrel_p2p.replication.entry import Entry
 from barrel_p2p.replication.wire import (
     ENTRY_BYTES,
@@ -27,25 +29,30 @@ from barrel_p2p.term.keys import canonical, term_key, term_map
 from barrel_p2p.term.size import weigh
 
 Pair = tuple[Any, Any]
-Broadcast = Callable[[Mapping[Any, Any]], None]
+Broadcast = Callable[[Any], None]
 
 
 class _Delta(Struct, eq=False):
     """A delta that may wait. A call broadcasts it.
 
     Attributes:
-        pairs: The entries as terms, by the ``term_key`` of their keys.
+        pairs: The entries, or their pairs in the map form, by the ``term_key`` of their keys.
         extras: The parts that aren't entries, such as the reason why services have ended. They apply to all tombstones.
             None: there is no tombstone, or the map has no extras.
     """
 
     broadcast: Broadcast
-    pairs: dict[Hashable, Pair]
+    pairs: dict[Hashable, Any]
     size: int
     extras: list[Pair] | None = None
 
     def __call__(self) -> None:
-        self.broadcast(term_map([*self.pairs.values(), *(self.extras or ())]))
+        parts = list(self.pairs.values())
+        if tuple in map(type, parts) or not parts:
+            pairs = [part if type(part) is tuple else (part.key, entry_term(part)) for part in parts]
+            self.broadcast(term_map([*pairs, *(self.extras or ())]))
+        else:
+            self.broadcast(write_columns(parts))
 
     def has_room(self, entries: int, size: int) -> bool:
         return len(self.pairs) + entries <= PART_ENTRIES and self.size + size <= PART_BYTES
@@ -81,7 +88,7 @@ class Joiner:
             return False
         if entry.index in last.pairs or not last.has_room(1, size):
             return False
-        last.pairs[entry.index] = (entry.key, entry_term(entry))
+        last.pairs[entry.index] = entry
         last.size += size
         self._pacer.grow(size)
         return True
@@ -93,8 +100,7 @@ class Joiner:
     def add_entries(self, entries: Iterable[Entry]) -> None:
         """Broadcast entries of different keys."""
         for part, size in entry_parts(entries):
-            pairs = {entry.index: (entry.key, entry_term(entry)) for entry in part}
-            self._add(_Delta(self._broadcast, pairs, size))
+            self._add(_Delta(self._broadcast, {entry.index: entry for entry in part}, size))
 
     def add_delta(self, delta: Mapping[Any, Any]) -> None:
         """Broadcast a delta that this node has made."""

@@ -36,9 +36,10 @@ from typing import Any, Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from barrel_p2p.replication.crdt import Applied
+from barrel_p2p.replication.columns import write_columns
+from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE, Applied
 from barrel_p2p.replication.downtime import Downtime
-from barrel_p2p.replication.entry import BUCKETS, Entry, bucket_shift, join, put_over, size_of, tombstone
+from barrel_p2p.replication.entry import BUCKETS, Entry, Packed, bucket_shift, join, size_of, tombstone
 from barrel_p2p.replication.hlc import MAX_AHEAD_MS, Clock, pack, successor
 from barrel_p2p.replication.hlc import wall_ms as wall_ms_of
 from barrel_p2p.replication.ormap import MAX_BYTES, ORMap
@@ -54,6 +55,7 @@ from barrel_p2p.replication.wire import (
     copy_parts,
     delta_parts,
     delta_term,
+    keys_in,
     read_entries,
 )
 from barrel_p2p.term.keys import term_key
@@ -82,7 +84,7 @@ class MapFull(ValueError):
 
 
 class Put(Struct, frozen=True):
-    """Set a key."""
+    """Set a key. The value is encoded if the map's ``Rules`` have a codec."""
 
     key: Any
     value: Any
@@ -168,6 +170,7 @@ class MapState:
         self._inner_check = None if rules is None else rules.check
         self._rules = replace(rules or Rules(), check=self._inner_check if validator is None else self._check)
         self._small_bytes = self._rules.small_bytes
+        self._kind = Entry if self._rules.codec is None else Packed
         self._writer = writer
         self._check_size = check_size
         self._adjustable = adjustable
@@ -225,7 +228,7 @@ class MapState:
         if not size:
             self._check_key(key)
         if self.validator is not None:
-            _validate(self.validator, value)
+            _validate(self.validator, self._as_term(value))
         size = size or self._size_of_large(key, value)
         index = term_key(key)
         old = self.map.find(index)
@@ -233,9 +236,9 @@ class MapState:
         if reason is not None:
             raise MapFull(reason, self._advice("max_entries or max_bytes"))
         if old is None:
-            entry = Entry(key, index, value, self.node, self.stamp_over(0, wall_ms))
+            entry = self._kind(key, index, value, self.node, self.stamp_over(0, wall_ms))
         else:
-            entry = put_over(old, key, value, self.node, self.stamp_over(old.stamp, wall_ms))
+            entry = self._put_over(old, value, wall_ms)
         entry.size = size
         entry.encoded = encoded
         self._has_put = True
@@ -244,6 +247,17 @@ class MapState:
         elif len(self._recent) < MAX_RECENT:
             self._recent[entry.index] = None
         return entry
+
+    def _put_over(self, old: Entry, value: Any, wall_ms: int) -> Entry:
+        return join(old, self._kind(old.key, old.index, value, self.node, self.stamp_over(old.stamp, wall_ms)))
+
+    def _as_term(self, value: Any) -> Any:
+        return value if self._rules.codec is None else self._rules.codec.decode(value)
+
+    @property
+    def is_packed(self) -> bool:
+        """Whether the entries hold their values encoded."""
+        return self._kind is Packed
 
     def rebased(self, entry: Entry) -> Entry | None:
         """Return what to commit for a prepared entry whose key may have changed. None: a later write has won."""
@@ -262,8 +276,12 @@ class MapState:
     def _size_of_large(self, key: Any, value: Any) -> int:
         """Raises ValueError if other nodes would refuse the value."""
         limit = self._rules.max_value_bytes
-        encoded = size_within(value, AROUND_VALUE)
-        if encoded > limit or weigh(value) > IN_MEMORY * limit:
+        if self.is_packed:
+            encoded, is_taken = len(value), self._rules.takes_encoded(value)
+        else:
+            encoded = size_within(value, AROUND_VALUE)
+            is_taken = encoded <= limit and weigh(value) <= IN_MEMORY * limit
+        if not is_taken:
             text = f"a value of more than {limit} bytes, or of {IN_MEMORY} times as many in memory"
             raise ValueError(text + self._advice("max_value_bytes"))
         self._check_size(encoded + size_within(key, AROUND_KEY))
@@ -317,7 +335,7 @@ class MapState:
             applied.answers = list(delta_parts(merged.removed_before))
         if merged.outdated:
             applied.corrections = list(delta_parts(merged.outdated))
-        if merged.changes and len(merged.changes) == len(delta):
+        if merged.changes and len(merged.changes) == len(keys_in(delta)):
             applied.merged.append(delta)
         elif merged.changes:
             applied.merged.append(delta_term([change.new for change in merged.changes if change.new is not None]))
@@ -363,7 +381,7 @@ class MapState:
         if not below or self._rewrites >= MAX_REWRITES:
             return Applied()
         self._rewrites += 1
-        again = [put_over(e, e.key, e.value, self.node, self.stamp_over(e.stamp, wall_ms)) for e in below]
+        again = [self._put_over(entry, entry.content, wall_ms) for entry in below]
         for entry in again:
             self.map.store(entry)
         parts = list(delta_parts(again))
@@ -374,7 +392,8 @@ class MapState:
         return Applied(refused={"unknown_broadcast": 1})
 
     def _check(self, entry: Entry) -> str | None:
-        if entry.node is not None and self.validator is not None and self.validator(entry.value) is not True:
+        validator = self.validator
+        if entry.node is not None and validator is not None and validator(self._as_term(entry.content)) is not True:
             return "invalid_value"
         return None if self._inner_check is None else self._inner_check(entry)
 
@@ -382,12 +401,13 @@ class MapState:
         """Take back what was on disk. Returns what was refused, by reason.
 
         Args:
-            deltas: The ``Applied.merged`` of earlier writes and merges.
+            deltas: Earlier writes and merges. Their values are encoded if the map ``is_packed``.
             vector: The last saved version vector. It may only be given if every write since then is on disk.
         """
         refused: Counter[str] = Counter()
+        rules = replace(ANY_ENTRY, codec=self._rules.codec)
         for delta in deltas:
-            read = read_entries(delta, ANY_ENTRY, wall_ms)
+            read = read_entries(delta, rules, wall_ms, are_encoded=True)
             self.map.merge(read.entries, bounded=False)
             own = self._learn(read.entries, wall_ms)
             self.clock.restore(own)
@@ -419,12 +439,12 @@ class MapState:
         if self._writer is None:
             self.archive_past(wall_ms)
             self._past_writers.forget_clients(hard)
-        else:
+        horizon = self._horizon(wall_ms)
+        collected = self._collect(horizon, hard) if self.map.tombstones else []
+        if self._writer is not None and len(collected) < FORGOTTEN_AT_ONCE:  # Tombstones need the rows of their owners.
             self.map.take_changed_writers()
-            self._forget_owners(hard)
-        if not self.map.tombstones:
-            return Applied()
-        return Applied(forgotten=[entry.key for entry in self._collect(self._horizon(wall_ms), hard)])
+            self._forget_owners(horizon)
+        return Applied(forgotten=[entry.key for entry in collected])
 
     def _collect(self, before: int, hard: int) -> list[Entry]:
         def stable(owner: Atom | None) -> int:
@@ -459,14 +479,14 @@ class MapState:
     def _hard_horizon(self, wall_ms: int) -> int:
         return pack(self.downtime.uptime_ago(wall_ms, HARD_HORIZONS * self._ttl))
 
-    def _forget_owners(self, hard: int) -> None:
-        """Where each key has one writer, entries show only while it has a lease. So its span may go with it."""
+    def _forget_owners(self, horizon: int) -> None:
+        """Where each key has one writer, entries show only while it has a lease. So its row ends with them."""
         for node, _, heard in list(self.seen.items()):
-            if self._is_past(node, heard, hard):
+            if self._is_past(node, heard, horizon):
                 self.seen.discard(node)
 
-    def _is_past(self, node: Atom, heard: int, hard: int) -> bool:
-        return heard < hard and not self.map.has_values_of(node)
+    def _is_past(self, node: Atom, heard: int, horizon: int) -> bool:
+        return heard < horizon and not self.map.has_values_of(node)
 
     # --- comparing ----------------------------------------------------------------------------------------------------
 
@@ -485,7 +505,9 @@ class MapState:
         ours, with_tombstones = self.map.used_sums(), self.shares_tombstones(peer)
         differ = [bucket for bucket in sorted(ours.keys() | theirs.keys()) if ours.get(bucket) != theirs.get(bucket)]
         if not theirs:  # The values keep their order, which users see. They come first, because users wait for them.
-            return copy_parts(chain(self.map.view.values(), self.map.removals if with_tombstones else ()))
+            return copy_parts(
+                chain(self.map.view.values(), self.map.removals if with_tombstones else ()), write_columns
+            )
         return delta_parts(
             entry
             for bucket in differ
@@ -581,14 +603,14 @@ class MapState:
         self.archive_past(wall_ms)
 
     def _merge_rows(self, rows: Iterable[Row], wall_ms: int) -> None:
-        hard = self._hard_horizon(wall_ms)
         is_owned = self._writer is not None
+        horizon = self._horizon(wall_ms) if is_owned else self._hard_horizon(wall_ms)
         for node, span, heard in rows:
             if node == self.node:  # see ``heed``
                 continue
             if is_owned and has_ephemeral_name(node):
                 continue
-            if not self._delays_all_tombstones(node) and self._is_past(node, heard, hard):
+            if not self._delays_all_tombstones(node) and self._is_past(node, heard, horizon):
                 continue
             self.seen.advance(node, *span)
             self.seen.meet(node, heard)

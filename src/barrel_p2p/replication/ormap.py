@@ -230,7 +230,7 @@ class ORMap:
             joined = entry if mine is None else join(mine, entry)
             if joined is mine:
                 continue
-            joined.size = joined.size or size_of(joined.key, joined.value)
+            joined.size = joined.size or size_of(joined.key, joined.content)
             if bounded and (mine is None or joined.node is not None):
                 reason = self.lacks_room(mine, joined.key, joined.size)
                 if reason is not None:
@@ -279,7 +279,7 @@ class ORMap:
         if not new.digest:
             new.digest = ENTRIES.digest(index, node, new.stamp)
         if not new.size:
-            new.size = size_of(new.key, new.value)
+            new.size = size_of(new.key, new.content)
         bucket = new.digest >> BUCKET_SHIFT
         self._buckets[bucket][index] = new
         if old is not None and old.node is None:

@@ -13,7 +13,7 @@ from typing import Any, Final
 from barrel_p2p.replication.digests import read_sums
 from barrel_p2p.replication.entry import BUCKET_SHIFT, BUCKETS, Entry
 from barrel_p2p.replication.ormap import ORMap
-from barrel_p2p.replication.wire import ANY_ENTRY, read_entries
+from barrel_p2p.replication.wire import entries_in
 from barrel_p2p.term.types import Atom
 
 
@@ -60,7 +60,7 @@ class MissingEntries:
     def heard(self, message: Any) -> None:
         match message:
             case ("full_sync", _, delta):
-                for theirs in read_entries(delta, ANY_ENTRY, 0).entries:
+                for theirs in entries_in(delta):
                     self._compare(theirs)
 
     def _compare(self, theirs: Entry) -> None:

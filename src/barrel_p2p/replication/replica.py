@@ -34,6 +34,9 @@ compares with its other peers, and sends the new entries of a map to its Erlang 
 without the replica. So a map that only some nodes have open also has *partners* (``copies/holders.py``). A partner is
 dialled only if this copy has changed since both were equal.
 
+A program's own type has no such rounds. So a node that stops sends its last writes as ``{delivered, Node, Delta}``, and
+whoever takes them broadcasts them. A node without ``Feature.DELIVERIES`` gets a ``full_sync`` instead.
+
 Departures from the Erlang library, beside the digests:
 
 - A write has one stamp, here and in the broadcast. Its echo therefore changes nothing.
@@ -57,6 +60,7 @@ from typing import Any, ClassVar, Final
 
 from msgspec import Struct, field
 
+from barrel_p2p.replication.columns import is_columns
 from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE, Applied, Comparable, Replicated
 from barrel_p2p.replication.digests import (
     MAX_COUNT,
@@ -109,7 +113,7 @@ from barrel_p2p.replication.replica_events import (
 from barrel_p2p.replication.send_queues import MAX_QUEUED, Message, SendQueues
 from barrel_p2p.replication.values_only import ValuesOnly
 from barrel_p2p.replication.vector_wire import ABRIDGED, read_summary, split_abridged
-from barrel_p2p.replication.wire import DELTA
+from barrel_p2p.replication.wire import DELTA, keys_in
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.term.node_name import has_ephemeral_name
@@ -292,7 +296,10 @@ class Replica(TableMachine[Event, Action]):
             deltas = self._state.snapshot(self._wall_ms, python=not runs_erlang)
         else:
             deltas = self._map.written_since(event.since)
-        self._send(event.peer, self._syncs(deltas))
+        if self._map is None and event.is_passed_on:
+            self._send(event.peer, ((Atom("delivered"), self._name, delta) for delta in deltas))
+        else:
+            self._send(event.peer, self._syncs(deltas))
 
     def _on_broadcast_received(self, event: BroadcastReceived) -> None:
         payload = event.payload
@@ -310,7 +317,7 @@ class Replica(TableMachine[Event, Action]):
         for reason, count in applied.refused.items():
             self._refuse(reason, count)
         for delta in applied.merged:
-            self._out.append(Persist(delta))
+            self._out.append(Persist(keys_in(delta) if is_columns(delta) else delta))
         if applied.forgotten:
             self._out.append(Persist(applied.forgotten))
         for delta in applied.broadcast:
@@ -514,6 +521,9 @@ class Replica(TableMachine[Event, Action]):
             kind = message[0], len(message)
         ours = self._seen_by(peer) if kind in self._of_rounds else None
         if kind == ("full_sync", 3):
+            self._full_sync(peer, message[2])
+        elif kind == ("delivered", 3) and self._map is None and self._has_holders:
+            self._out.append(Broadcast((DELTA, self._name, message[2])))  # Its type may not tell whether it is news.
             self._full_sync(peer, message[2])
         elif kind == ("request_sync", 2):
             self._copy_requested(peer)

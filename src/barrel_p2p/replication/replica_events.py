@@ -155,10 +155,14 @@ class SendAsked(Struct, frozen=True):
 
 
 class DeliveryAsked(Struct, frozen=True):
-    """The node stops, and ``peer`` is to get its writes from the stamp ``since`` on."""
+    """The node stops, and ``peer`` is to get its writes from the stamp ``since`` on.
+
+    With ``is_passed_on``, the peer broadcasts what it gets of a program's own type.
+    """
 
     peer: Atom
     since: int
+    is_passed_on: bool = False
 
 
 class Closing(Struct, frozen=True):
@@ -177,7 +181,7 @@ Event = (
 class Persist(Struct, frozen=True):
     """Bring some keys up to date on disk, if the state is kept there, before the next action."""
 
-    delta: Any  # a delta, or the keys of ``Applied.forgotten``
+    delta: Any  # a delta in the map form, or a list of keys
 
 
 class Broadcast(Struct, frozen=True):

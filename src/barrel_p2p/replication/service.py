@@ -15,11 +15,13 @@ from barrel_p2p.overlay.broadcast import TagPolicy
 from barrel_p2p.overlay.hyparview.events import Left, Notification, PeerDown, PeerUp
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication import replica_events as events
+from barrel_p2p.replication.columns import is_columns
 from barrel_p2p.replication.crdt import Replicated
 from barrel_p2p.replication.driver import COPIES, REPLICA, ReplicaDriver, Slices
 from barrel_p2p.replication.hlc import Clock
 from barrel_p2p.replication.relayed_paths import RelayedPaths
 from barrel_p2p.replication.replica import ANTI_ENTROPY_S, Replica
+from barrel_p2p.replication.wire import in_map_form
 from barrel_p2p.term.types import Atom
 
 
@@ -36,6 +38,7 @@ class Replication(PeerListener, NodeService):
         self._context = context
         self._overlay = overlay
         self._broadcasts = overlay.broadcasts
+        self._broadcasts.without_columns = self._without_columns
         self._relayed_paths = RelayedPaths(context, self._came_by_relay, self._lose)
         overlay.listen(self._membership_changed)
         self._replicas: dict[Atom, ReplicaDriver] = {}
@@ -95,6 +98,12 @@ class Replication(PeerListener, NodeService):
         if replica is not None:
             self._broadcasts.forget(name)
             replica.stop()
+
+    def _without_columns(self, payload: Any) -> Any:
+        """A node passes on the deltas of all replicas, also of those that it doesn't have."""
+        if type(payload) is tuple and len(payload) == 3 and is_columns(payload[2]):
+            return (*payload[:2], in_map_form(payload[2], self._context.codec))
+        return payload
 
     def path_changed(self, peer: Atom, *, answers: bool) -> None:
         """A channel has fallen silent, or answers again."""

@@ -28,7 +28,7 @@ margins count too, because nothing else is left to keep a removed value away.
 
 Clients come and go all day, and most never write. ``MapState`` therefore lets a client into the vector only with its
 first value. It takes the client out again when its last value is gone and the hard horizon has passed.
-The tables whose entries end with their node treat members in the same way.
+The tables whose entries end with their node treat members likewise, but wait only for an hour.
 
 A map keeps the rows of its past members, because a node may return with their values after any time. Such rows no
 longer change, so they are *archived* (``past_writers``). Only the *recent* rows are sent, written and scanned

@@ -2,7 +2,8 @@
 
 The shapes are those of the Erlang library. A delta and a whole state are both ``#{Key => Entry}``. An entry is either
 ``{value, V, #{Dot => true}}``, with at least one dot ``{Node, {timestamp, W, L}}``, or ``{tombstone, {timestamp, W,
-L}}``.
+L}}``. That is the *map form*. Nodes of this release also take a delta as ``columns``, which is the only form that
+has encoded values.
 
 Each entry is checked by itself. A bad one is refused and counted by its reason, and the others are taken. Nothing
 raises. The Erlang library checks only the shape, with gaps that can stop its nodes. Here the numbers in stamps and the
@@ -13,19 +14,26 @@ Each node reads each write, so the shapes are read in Rust (``py/entries.rs``).
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from itertools import islice
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
+from itertools import islice, repeat
+from operator import attrgetter
 from typing import Any, Final
 
 from msgspec import Struct, field
 
 from barrel_p2p._native import EntryCodec
+from barrel_p2p.errors import DecodeError
 from barrel_p2p.overlay.plumtree.wire import AROUND_PAYLOAD
-from barrel_p2p.replication.entry import BUCKET_SHIFT, OVERHEAD_BYTES, Entry, keep_recent, size_of
+from barrel_p2p.replication import columns
+from barrel_p2p.replication.columns import is_columns, write_columns
+from barrel_p2p.replication.entry import BUCKET_SHIFT, OVERHEAD_BYTES, Entry, Packed, dots_term, keep_recent, size_of
 from barrel_p2p.replication.hlc import pack, to_term
 from barrel_p2p.support.slices import batched
+from barrel_p2p.term.codec import MAX_DEPTH, Codec
 from barrel_p2p.term.keys import term_key, term_map
-from barrel_p2p.term.size import IN_MEMORY, codec_within, fits
+from barrel_p2p.term.size import IN_MEMORY, codec_within, fits, is_huge
+from barrel_p2p.term.stored import decode_without_objects
 from barrel_p2p.term.tolerance import unchecked
 from barrel_p2p.term.types import Atom
 
@@ -41,10 +49,22 @@ PART_ENTRIES: Final = 200  # of one message, which by itself costs as much as so
 PART_BYTES: Final = 1 << 15  # of one message, roughly; a larger entry travels alone
 ENTRY_BYTES: Final = 80  # of an entry without its key, its value and the name of its writer, at most
 SMALL_BYTES: Final = 4096  # of a key and its value, encoded
-SLICE_ENTRIES: Final = 67  # merged at once: a third of a message
+SLICE_ENTRIES: Final = 67  # of the map form, merged at once: a third of a message
 MAX_ENTRIES: Final = 1 << 20  # of a message of another node
+DENSEST: Final = 6  # No term takes this many times ``IN_MEMORY`` times its encoding in memory.
+ALWAYS_DECODED: Final = 4 << 20  # The decoder has room for ``IN_MEMORY`` times this, however short its input.
 
-ENTRIES: Final = EntryCodec(Entry, term_key, codec_within(AROUND_KEY), OVERHEAD_BYTES, IN_MEMORY, BUCKET_SHIFT)
+ENTRIES: Final = EntryCodec(
+    (Entry, Packed),
+    MAX_DEPTH - AROUND_VALUE,
+    term_key,
+    codec_within(AROUND_KEY),
+    OVERHEAD_BYTES,
+    IN_MEMORY,
+    BUCKET_SHIFT,
+)
+
+_index: Final = attrgetter("index")
 
 
 class Rules(Struct, frozen=True):
@@ -56,6 +76,7 @@ class Rules(Struct, frozen=True):
         max_key_bytes: The rough size of a key, by ``fits``.
         max_value_bytes: The size of an encoded value.
         max_entries: The number of entries in one message. The rest are refused.
+        codec: The entries are ``Packed``, and this codec encodes the values that arrive as terms.
     """
 
     check: Callable[[Entry], str | None] | None = None
@@ -63,11 +84,25 @@ class Rules(Struct, frozen=True):
     max_key_bytes: int = 4096
     max_value_bytes: int = 1 << 20
     max_entries: int = MAX_ENTRIES
+    codec: Codec | None = None
 
     @property
     def small_bytes(self) -> int:
         """An entry of this encoded size is far from all limits, as most are. Its parts need no checks of their own."""
-        return min(self.max_key_bytes, self.max_value_bytes, SMALL_BYTES)
+        of_value = self.max_value_bytes if self.codec is None else self.max_value_bytes // DENSEST
+        return min(self.max_key_bytes, of_value, SMALL_BYTES)
+
+    def takes_encoded(self, data: bytes) -> bool:
+        """Whether an encoded value keeps to ``max_value_bytes``, also in the memory of its readers."""
+        assert self.codec is not None
+        if len(data) > self.max_value_bytes:
+            return False
+        if DENSEST * len(data) <= min(self.max_value_bytes, ALWAYS_DECODED):
+            return True
+        try:
+            return not is_huge(decode_without_objects(self.codec, data), self.max_value_bytes)
+        except DecodeError:
+            return False
 
 
 #: For entries that are on this node's own disk, or that are only compared.
@@ -84,15 +119,30 @@ class Read(Struct):
         self.refused[reason] = self.refused.get(reason, 0) + count
 
 
-def read_entries(term: Any, rules: Rules, wall_ms: int) -> Read:
-    """Read a map of entries that another node sent. The term may be anything."""
+def read_entries(term: Any, rules: Rules, wall_ms: int, *, are_encoded: bool = False) -> Read:
+    """Read a delta that another node sent. The term may be anything.
+
+    ``are_encoded``: it is the map form with encoded values, as the rows of a file have it.
+    """
     read = Read()
-    if not isinstance(term, Mapping):
-        read.refuse("no_map")
+    pack_value = None if rules.codec is None else _as_it_is if are_encoded else rules.codec.encode
+    if not is_columns(term):
+        if not isinstance(term, Mapping):
+            read.refuse("no_map")
+            return read
+        pairs = islice(term.items(), rules.max_entries)
+        entries, malformed = unchecked(ENTRIES.read, pairs, rules.small_bytes, pack_value)
+        excess = len(term) - rules.max_entries
+    elif columns.are_encoded(term) and rules.codec is None:
+        read.refuse("bad_shape", len(columns.keys_in(term)))
         return read
-    entries, malformed = unchecked(ENTRIES.read, islice(term.items(), rules.max_entries), rules.small_bytes)
+    else:
+        entries, malformed = _read_columns(term, rules, pack_value)
+        excess = len(columns.keys_in(term)) - rules.max_entries
     for fault in malformed:
         read.refuse(fault)
+    if excess > 0:
+        read.refuse("too_many", excess)
     future = pack(wall_ms + rules.max_ahead_ms + 1)
     check = rules.check
     for entry in entries:
@@ -109,14 +159,41 @@ def read_entries(term: Any, rules: Rules, wall_ms: int) -> Read:
             read.entries.append(entry)
         else:
             read.refuse(reason)
-    if len(term) > rules.max_entries:
-        read.refuse("too_many", len(term) - rules.max_entries)
     return read
+
+
+def _read_columns(term: Any, rules: Rules, pack_value: Callable[[Any], Any] | None) -> tuple[list[Entry], list[str]]:
+    """The entries of the right shape, and the reason for each other one. Unlike a map, columns could repeat a key."""
+    rows, stamps = columns.rows_and_stamps(term)
+    pack_value = _as_it_is if columns.are_encoded(term) else pack_value
+    rows = islice(rows, rules.max_entries)
+    entries, malformed = unchecked(ENTRIES.read_rows, rows, stamps, rules.small_bytes, pack_value)
+    if len(entries) > 1 and (repeated := len(entries) - len(set(map(_index, entries)))):
+        return list({entry.index: entry for entry in entries}.values()), malformed + ["bad_key"] * repeated
+    return entries, malformed
+
+
+def _as_it_is(data: Any) -> Any:
+    return data
+
+
+def entries_in(delta: Any) -> list[Entry]:
+    """The entries of a delta, for a node that only compares them or passes them on. Values stay as they have come."""
+    if is_columns(delta):
+        return _read_columns(delta, ANY_ENTRY, None)[0]
+    return read_entries(delta, ANY_ENTRY, 0).entries
+
+
+def keys_in(delta: Any) -> Collection[Any]:
+    """The keys of a delta in either form. Any other term has none."""
+    if is_columns(delta):
+        return columns.keys_in(delta)
+    return delta.keys() if isinstance(delta, Mapping) else ()
 
 
 def _exceeded_limit(entry: Entry, rules: Rules, future: int) -> str | None:
     is_large = not entry.size
-    if is_large and entry.live and not unchecked(fits, entry.value, rules.max_value_bytes):
+    if is_large and entry.live and not _takes_value(entry, rules):
         return "value_too_large"
     if entry.stamp >= future:
         return "future"
@@ -125,31 +202,59 @@ def _exceeded_limit(entry: Entry, rules: Rules, future: int) -> str | None:
     return None
 
 
+def _takes_value(entry: Entry, rules: Rules) -> bool:
+    if type(entry) is Packed:
+        return rules.takes_encoded(entry.content)
+    return unchecked(fits, entry.value, rules.max_value_bytes)
+
+
 def entry_term(entry: Entry) -> tuple[Any, ...]:
+    """An entry of the map form. It must not be ``Packed``."""
     if entry.node is None:
         return (TOMBSTONE, to_term(entry.stamp))
-    if entry.more is None:
-        return (VALUE, entry.value, {(entry.node, to_term(entry.stamp)): True})
-    return (VALUE, entry.value, {(node, to_term(stamp)): True for node, stamp in entry.dots().items()})
+    return (VALUE, entry.value, dots_term(entry.dots()))
 
 
-def delta_term(entries: Iterable[Entry]) -> Mapping[Any, Any]:
-    """Entries of different keys as one delta."""
+def map_term(entries: Iterable[Entry]) -> Mapping[Any, Any]:
+    """Entries of different keys in the map form."""
     return term_map([(entry.key, entry_term(entry)) for entry in entries])
 
 
-def delta_parts(entries: Iterable[Entry]) -> Iterator[Mapping[Any, Any]]:
+def delta_term(entries: Iterable[Entry]) -> Any:
+    """Entries of different keys as one delta: in the map form, unless their values are encoded."""
+    part = list(entries)
+    return write_columns(part) if Packed in map(type, part) else map_term(part)
+
+
+def in_map_form(delta: Any, codec: Codec) -> Any:
+    """A delta for a node without ``Feature.COLUMNS``. Any term but columns stays as it is.
+
+    The program's objects stay structs, so none of its classes runs. Python's own values are rebuilt, because some have
+    another term for Erlang, such as an empty text, a set or a UUID.
+    """
+    if not is_columns(delta):
+        return delta
+    entries = []
+    for entry in entries_in(delta):
+        with suppress(DecodeError):  # Only a faulty node sends a value that is too large for any reader.
+            value = decode_without_objects(codec, entry.content) if type(entry) is Packed else entry.value
+            entries.append(Entry(entry.key, entry.index, value, entry.node, entry.stamp, entry.more))
+    return map_term(entries)
+
+
+def delta_parts(entries: Iterable[Entry]) -> Iterator[Any]:
     """Entries of different keys as deltas of moderate size."""
     return (delta_term(part) for part, _ in entry_parts(entries))
 
 
-def copy_parts(entries: Iterable[Entry]) -> Iterator[Mapping[Any, Any]]:
-    """The ``delta_parts`` of a map as it is now.
+def copy_parts(entries: Iterable[Entry], write: Callable[[list[Entry]], Any] = delta_term) -> Iterator[Any]:
+    """The ``delta_parts`` of a map as it is now. ``write`` makes each of them.
 
     Each entry is released with its part. The map may remove them all meanwhile, and to free them at once takes long.
     """
     rest = deque(entries)
-    return delta_parts(rest.popleft() for _ in range(len(rest)))
+    released = map(deque.popleft, repeat(rest, len(rest)))
+    return (write(part) for part, _ in entry_parts(released))
 
 
 def entry_parts(entries: Iterable[Entry]) -> Iterator[tuple[list[Entry], int]]:
@@ -171,17 +276,21 @@ def part_size(entry: Entry) -> int:
     """About how many bytes an entry adds to a delta, at most."""
     size = entry.encoded
     if not size:  # A term takes more in memory than encoded.
-        size = (entry.size or size_of(entry.key, entry.value)) - OVERHEAD_BYTES
+        size = (entry.size or size_of(entry.key, entry.content)) - OVERHEAD_BYTES
     if entry.more:
         size += sum(ENTRY_BYTES + len(node) for node in entry.more)
     return ENTRY_BYTES + len(entry.node or "") + size
 
 
-def delta_slices(delta: Any, size: int = SLICE_ENTRIES) -> Iterator[Any] | None:
+def delta_slices(delta: Any, size: int | None = None) -> Iterator[Any] | None:
     """Cut a delta of another node into smaller ones. None: it is short, or no delta.
 
     Entries beyond ``MAX_ENTRIES`` are left out.
     """
-    if not isinstance(delta, Mapping) or len(delta) <= size:
-        return None
-    return map(term_map, batched(islice(delta.items(), MAX_ENTRIES), size))
+    count = len(keys_in(delta))
+    if is_columns(delta):
+        step = size or PART_ENTRIES
+        starts = range(0, min(count, MAX_ENTRIES), step)
+        return None if count <= step else (columns.cut(delta, start, start + step) for start in starts)
+    step = size or SLICE_ENTRIES
+    return None if count <= step else map(term_map, batched(islice(delta.items(), MAX_ENTRIES), step))

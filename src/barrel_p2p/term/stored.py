@@ -131,7 +131,7 @@ class Writing(Struct):
 #: The codec calls ``values`` without an argument of ours. These say that it does so for stored data.
 reading: Final[ContextVar[Reading | None]] = ContextVar("reading", default=None)
 writing: Final[ContextVar[Writing | None]] = ContextVar("writing", default=None)
-is_copying: Final[ContextVar[bool]] = ContextVar("is_copying", default=False)  # within ``copy_held``
+is_copying: Final[ContextVar[bool]] = ContextVar("is_copying", default=False)  # within ``decode_held``
 
 
 def encode(codec: Codec, /, term: Any) -> bytes:
@@ -182,12 +182,16 @@ def read(
 
 
 def copy_held(codec: Codec, value: Any) -> Any:
-    """A copy for the program of a value that this node holds, such as that of a map. It follows the rules for messages.
+    """A copy for the program of a value that this node holds, such as a map's key. It follows the rules for messages.
 
     Raises:
         DecodeError: it has an object whose class must be registered first.
     """
-    data = tolerance.unchecked(codec.encode, value)
+    return decode_held(codec, tolerance.unchecked(codec.encode, value))
+
+
+def decode_held(codec: Codec, data: bytes) -> Any:
+    """As ``copy_held``, for a value that this node holds encoded."""
     token = is_copying.set(True)
     try:
         return codec.decode(data)

@@ -138,7 +138,7 @@ async def test_the_work_follows_the_writes_and_not_the_map(world, monkeypatch):
     def counted(function):
         def count(*arguments):
             result = function(*arguments)
-            looked_at.append(len(getattr(result, "entries", result)))
+            looked_at.append(len(result))
             return result
 
         return count
@@ -149,7 +149,7 @@ async def test_the_work_follows_the_writes_and_not_the_map(world, monkeypatch):
     looked_at = []
     monkeypatch.setattr(ORMap, "entries_in", counted(ORMap.entries_in))
     monkeypatch.setattr(ORMap, "entries", None)
-    monkeypatch.setattr(receipts, "read_entries", counted(receipts.read_entries))
+    monkeypatch.setattr(receipts, "entries_in", counted(receipts.entries_in))
     flushes = [write_and_flush(writer, {key: 2}) for key in range(10)]
     assert await asyncio.gather(*flushes) == [None] * 10
     assert sum(looked_at) < 1000

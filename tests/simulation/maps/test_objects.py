@@ -1,8 +1,7 @@
-"""No change of an object in a map vanishes: it is frozen, its parts are read-only, and a write erases nothing."""
+"""No change of an object in a map vanishes: it is frozen, its parts are read-only, and a write stores just it."""
 
 import contextlib
 import copy
-import dataclasses
 import enum
 import functools
 import pathlib
@@ -20,6 +19,7 @@ import pydantic
 import pytest
 
 from barrel_p2p import Atom, GenServer, cast_method, method, sendable, via
+from barrel_p2p.maps import views
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.plain_classes import name_of
 from barrel_p2p.term.read_only import plain
@@ -414,26 +414,52 @@ async def test_the_caller_of_a_local_server_gets_plain_values(m, name):
 
 
 def written_by_a_later_version(kind, **fields):
-    name = f"Elixir.Objects.{kind.__name__}" if kind in (Model, Named, Attrs) else name_of(kind)
+    name = f"Elixir.Objects.{kind.__name__}" if kind in (Model, Named, Attrs, Open) else name_of(kind)
     return {Atom("__struct__"): Atom(name)} | {Atom(name): value for name, value in fields.items()}
 
 
 def fields_in(m, key):
     """What another node gets."""
-    return decode_without_objects(CODEC, CODEC.encode(m._find(key).value))
+    return decode_without_objects(CODEC, m._find(key).content)
 
 
-@pytest.mark.parametrize("kind", FROZEN)
+@sendable("Objects.Open")
+@attrs.frozen(slots=False)
+class Open:
+    part: Any
+
+
+@pytest.fixture
+def warnings(monkeypatch):
+    texts = []
+    monkeypatch.setattr(views.log, "warning", lambda text, *arguments: texts.append(text % arguments))
+    return texts
+
+
+@pytest.mark.parametrize("kind", [Data, Slotted, Record, Model, Named, Open])
 @pytest.mark.parametrize("is_read", [False, True])
 @with_map
-def test_a_write_keeps_the_fields_that_this_class_does_not_know(m, kind, is_read):
-    inner = written_by_a_later_version(kind, part=[1], fallback="inner")
-    m["key"] = {"route": written_by_a_later_version(Data, part=inner, fallback="outer")}
-    old = m["key"]["route"] if is_read else Data(None)
-    m["key"] = {"route": replace(old, part=kind(part=2)), "other": Data(3)}
-    route, other = fields_in(m, "key").values()
-    assert (route["fallback"], route["part"]["fallback"], route["part"]["part"]) == ("outer", "inner", 2)
-    assert "fallback" not in other
+def test_a_write_stores_the_object_that_it_is_given(m, kind, is_read, warnings):
+    for key in "one", "two":
+        inner = written_by_a_later_version(kind, part=[1], admin=True)
+        m[key] = {"route": written_by_a_later_version(Data, part=inner, fallback="outer")}
+        old = m[key]["route"] if is_read else Data(None)
+        m[key] = {"route": replace(old, part=kind(part=2))}
+        route = fields_in(m, key)["route"]
+        assert "fallback" not in route and "admin" not in route["part"] and route["part"]["part"] == 2
+    assert len(warnings) == is_read
+    assert all("Data.fallback" in text and f"{kind.__name__}.admin" in text for text in warnings)
+
+
+@pytest.mark.parametrize("kind", [*FROZEN, Open])
+@with_map
+def test_an_object_that_was_read_keeps_its_hidden_fields(m, kind, warnings):
+    m["key"] = [written_by_a_later_version(kind, part=[1], fallback="kept")]
+    m["key"] = m["key"]
+    m["key"] += [1]
+    m.update(other=m["key"][0])
+    assert fields_in(m, "key")[0]["fallback"] == fields_in(m, "other")["fallback"] == "kept"
+    assert not warnings
 
 
 @dataclass(frozen=True)
@@ -442,16 +468,11 @@ class Dropping:
     fallback: ClassVar[None]
 
 
-@dataclass(frozen=True)
-class Renaming:
-    piece: Any = None
-
-
 @with_map
-def test_another_class_a_removal_and_a_class_variable_drop_them(m):
-    for key, kind in ("class", Data), ("del", Data), ("variable", Dropping), ("misfit", Renaming):
-        m[key] = written_by_a_later_version(kind, part=1, fallback="kept")
-    del m["del"]
-    m.update({"class": Slotted(2), "del": Data(2), "variable": Dropping(2), "misfit": Renaming(2)})
-    assert [key for key in m if "fallback" in fields_in(m, key)] == ["misfit"]
-    assert dataclasses.astuple(m["misfit"]) == (2,)
+def test_a_removal_and_a_field_that_the_class_erases_cause_no_warning(m, warnings):
+    m.update(removed=written_by_a_later_version(Data, part=1, fallback=2))
+    m.update(erased=written_by_a_later_version(Dropping, part=1, fallback=2))
+    assert (m["removed"], m["erased"]) == (Data(1), Dropping(1))
+    del m["removed"]
+    m.update(removed=Data(2), erased=m["erased"])
+    assert "fallback" not in fields_in(m, "erased") and not warnings

@@ -3,6 +3,7 @@
 import asyncio
 import copy
 import dataclasses
+import gc
 import heapq
 import json
 import pickle
@@ -319,19 +320,33 @@ async def test_a_read_is_shared(world):
     await host.run(program)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("value", "unread_bytes", "read_bytes"),
+    [(Basket(["tea", "milk"]), 800, 1600), (bytes(10_000), 10_800, 10_800), ("x" * 10_000, 10_800, 10_800)],
+    ids=["object", "long binary", "long text"],
+)
 @story
-async def test_reading_all_values_takes_hardly_any_memory(world):
-    def program():
+async def test_an_entry_and_its_view_keep_to_their_budgets(world, value, unread_bytes, read_bytes):
+    def traced():
+        gc.collect()
+        return tracemalloc.get_traced_memory()[0]
+
+    async def program():
         m = settings(host)
-        m.update({key: {f"k{n}": [n] for n in range(100)} for key in range(50)})
-        unread, _ = tracemalloc.get_traced_memory()
-        assert all(m.values())
-        return tracemalloc.get_traced_memory()[0] / unread
+        m.update(dict.fromkeys(range(1000), value))
+        assert m[0] == value
+        await asyncio.sleep(600)  # The cache of broadcasts has the values too.
+        tracemalloc.start()
+        m.update(dict.fromkeys(range(1000, 1300), value))
+        await asyncio.sleep(600)
+        assert traced() < 300 * unread_bytes
+        assert all(m[key] == value for key in range(1000, 1300))
+        assert traced() < 300 * read_bytes
 
     (host,) = await world.cluster(1)
-    tracemalloc.start()
     try:
-        assert await host.run(program) < 1.1
+        await host.run(program)
     finally:
         tracemalloc.stop()
 

@@ -192,14 +192,16 @@ async def test_a_busy_writer_keeps_batching_although_it_often_waits_for_a_cpu(wo
 
 @story
 async def test_a_writer_that_never_pauses_holds_nothing_back_for_long(world):
-    alice, bob = await with_maps(world)
-    channel = kernel_of(alice.node).channel(bob.name)
+    alice, _ = await with_maps(world)
+
+    def sent():
+        return alice.node.statistics().metrics["barrel_p2p.plumtree.gossip.sent"].value
 
     def broadcast_without_await():
-        before = channel.sent_messages
+        before = sent()
         for _ in range(100):
             alice.node.gossip.broadcast("news", bytes(10_000))
-        return channel.sent_messages - before
+        return sent() - before
 
     assert await alice.run(broadcast_without_await) > 90
 

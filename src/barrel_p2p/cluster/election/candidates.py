@@ -361,8 +361,8 @@ def _best_first(candidacies: Any) -> Iterator[Any] | None:
 
     Sorting takes time, too. So it ends where another node of this library would begin a new message.
     """
-    if delta_slices(candidacies) is None:
-        return None
+    if not isinstance(candidacies, Mapping) or delta_slices(candidacies) is None:
+        return delta_slices(candidacies)  # The columns of a Python node are short, and so are merged whole.
     parts = delta_slices(candidacies, PART_ENTRIES) or [candidacies]
     ordered = (term_map(sorted(part.items(), key=_rank)) for part in parts)
     return chain.from_iterable(delta_slices(part) or [part] for part in ordered)

@@ -78,13 +78,26 @@ class Send(Struct, frozen=True):
     message: Message
 
 
+class SendPart(Struct, frozen=True):
+    """Send ``peer`` the part ``id`` of a bundle, as a broadcast of its own."""
+
+    peer: str
+    bundle: Gossip
+    id: bytes
+
+
 class Deliver(Struct, frozen=True):
-    """Give a broadcast to the subscribers of its tag. It came from ``peer``; None if this node made it."""
+    """Give a broadcast to the subscribers of its tag. It came from ``peer``; None if this node made it.
+
+    Attributes:
+        delivered: The positions of those parts of a bundle that have come singly before.
+    """
 
     id: bytes
     tag: str
     payload: Any
     peer: str | None
+    delivered: frozenset[int] = frozenset()
 
 
 class Hint(Struct, frozen=True):
@@ -98,6 +111,7 @@ class Missed(Struct, frozen=True):
 
     peer: str
     reason: Literal["forgotten", "unanswered"]
+    count: int = 1  # of broadcasts, which is more for a bundle
 
 
-Action = Send | Deliver | Hint | Missed | StartTimer
+Action = Send | SendPart | Deliver | Hint | Missed | StartTimer

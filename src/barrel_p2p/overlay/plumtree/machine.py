@@ -29,6 +29,7 @@ Differences from the paper, none of which an Erlang node notices:
 - The origin of a broadcast sends the payload to a member even if all are lazy. It may stop before anybody asks.
 - A client is a leaf. It sends its own broadcasts to one member, and announces all else. So it closes no ring, and no
   link between members is pruned in its favour.
+- A broadcast may be a bundle of many (``bundles.py``). Whoever has seen a bundle has seen its parts.
 - Every table is bounded (see ``PlumtreeConfig``).
 
 Erlang neighbours: an Erlang node that accepts our NEIGHBOR doesn't tell its own broadcast, which would send us nothing.
@@ -57,6 +58,7 @@ from msgspec import Struct, field
 
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.overlay.hyparview.events import JoinFailed, Kind, Left, PeerDown, PeerLingers, PeerLost, PeerUp
+from barrel_p2p.overlay.plumtree.bundles import broadcasts_in, bundle_of, is_bundle, number_of, part_ids
 from barrel_p2p.overlay.plumtree.events import (
     Action,
     Deliver,
@@ -70,6 +72,7 @@ from barrel_p2p.overlay.plumtree.events import (
     Missed,
     Prune,
     Send,
+    SendPart,
     Stopping,
 )
 from barrel_p2p.overlay.plumtree.lateness import Lateness
@@ -213,8 +216,8 @@ class Plumtree(TableMachine[Event, Action]):
         return sum(not neighbours.isdisjoint(entry.announcers) for entry in list(self._missing.values()))
 
     def has_seen(self, id: bytes) -> bool:
-        """Whether a broadcast has arrived. Its announcements then change nothing."""
-        return id in self._seen
+        """Whether a broadcast has arrived, perhaps in a bundle. Its announcements then change nothing."""
+        return id in self._seen or bundle_of(id) in self._seen
 
     # --- events of the membership -------------------------------------------------------------------------------------
 
@@ -311,8 +314,9 @@ class Plumtree(TableMachine[Event, Action]):
     def _gossip(self, peer: str, message: Gossip) -> None:
         if self._missing:
             self._record_answer(peer, message.id)
-        if message.id in self._seen:
-            if self._may_prune(message.id):
+        if self.has_seen(message.id):
+            is_later_part = bundle_of(message.id) is not None and number_of(message.id) > 0
+            if not is_later_part and self._may_prune(message.id):  # All parts draw the same lot.
                 self._cut(peer)
             return
         entry = self._drop_missing(message.id) if self._missing else None
@@ -355,7 +359,10 @@ class Plumtree(TableMachine[Event, Action]):
         if not self._seen:
             out.append(StartTimer("cleanup", self._now + CLEANUP_PERIOD, relaxed=True))
         self._remember(message, heard_at)
-        out.append(Deliver(message.id, message.tag, message.payload, peer))
+        if peer is not None and is_bundle(message.id):
+            out.append(Deliver(message.id, message.tag, message.payload, peer, self._take_parts(message.id)))
+        else:
+            out.append(Deliver(message.id, message.tag, message.payload, peer))
         if self._is_flooded(message):
             for other in [other for other, kind in self._lazy.items() if kind == "python"]:
                 self._make_eager(other)
@@ -374,6 +381,13 @@ class Plumtree(TableMachine[Event, Action]):
             for other in self._lazy:
                 if other not in skipped:
                     out.append(Send(other, announcement))
+
+    def _take_parts(self, bundle: bytes) -> frozenset[int]:
+        """The parts of a new bundle are no longer missing. Return the positions of those that have come singly."""
+        ids = part_ids(bundle)
+        for id in self._missing.keys() & ids if self._missing else ():
+            self._drop_missing(id)
+        return frozenset(map(number_of, filter(self._seen.__contains__, ids)))
 
     def _started_after(self, time: float) -> list[str]:
         return [peer for peer, since in self._known_since.items() if since > time]
@@ -443,7 +457,7 @@ class Plumtree(TableMachine[Event, Action]):
 
     def _ihave(self, peer: str, message: IHave) -> None:
         id = message.id
-        if id in self._seen:
+        if self.has_seen(id):
             return
         entry = self._missing.get(id)
         if entry is None:
@@ -470,8 +484,10 @@ class Plumtree(TableMachine[Event, Action]):
         cached = self._cached.get(message.id)
         if cached is not None:
             self._out.append(Send(peer, cached.message))
-        elif message.id in self._seen:
-            self._out.append(Missed(peer, "forgotten"))
+        elif (bundle := bundle_of(message.id)) is not None and bundle in self._cached:
+            self._out.append(SendPart(peer, self._cached[bundle].message, message.id))
+        elif self.has_seen(message.id):
+            self._out.append(Missed(peer, "forgotten", broadcasts_in(message.id)))
 
     def _graft_tick(self) -> None:
         self._wakes.pop("graft", None)
@@ -489,7 +505,7 @@ class Plumtree(TableMachine[Event, Action]):
             return
         if entry.grafts >= self.config.max_grafts:
             self._drop_missing(id)
-            self._out.append(Missed(entry.owner, "unanswered"))
+            self._out.append(Missed(entry.owner, "unanswered", broadcasts_in(id)))
             return
         rounds = entry.grafts // len(entry.announcers)
         peer = self._announcer(entry)
@@ -503,7 +519,7 @@ class Plumtree(TableMachine[Event, Action]):
         self._graft_after(id, Backoff(self.config.graft_retry_ms / 1000, inf).nth(rounds))
 
     def _record_answer(self, peer: str, id: bytes) -> None:
-        if self._is_neighbour(peer) and (id in self._missing or id in self._seen):
+        if self._is_neighbour(peer) and (id in self._missing or self.has_seen(id)):
             self._answered_at[peer] = self._now
 
     def _is_being_served(self, entry: _Missing) -> bool:

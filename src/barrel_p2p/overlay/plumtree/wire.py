@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from barrel_p2p.errors import EncodeError
+from barrel_p2p.errors import DecodeError, EncodeError
+from barrel_p2p.overlay.plumtree.bundles import are_parts, is_bundle
 from barrel_p2p.overlay.plumtree.events import Gossip, Graft, IHave, Message, Prune
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.tolerance import passing_on
@@ -60,9 +61,20 @@ class PlumtreeWire:
         """Return the message in a term that ``peer`` sent, or None if it was dropped."""
         message = self._decode(term, peer)
         if isinstance(message, str):
-            self.dropped[message] = self.dropped.get(message, 0) + 1
+            self._drop(message)
             return None
         return message
+
+    def part_of(self, id: bytes, tag: str, packed: bytes) -> Gossip | None:
+        """Return the part of a bundle as a broadcast, or None if it was dropped."""
+        try:
+            return Gossip(id, tag, self._codec.decode(packed), len(packed))
+        except DecodeError:
+            self._drop("part that is no term")
+            return None
+
+    def _drop(self, reason: str) -> None:
+        self.dropped[reason] = self.dropped.get(reason, 0) + 1
 
     def _decode(self, term: Any, peer: str) -> Message | str:
         """Return the message, or why it is dropped. There are few reasons, because each gets a counter."""
@@ -89,6 +101,8 @@ class PlumtreeWire:
             return Graft(id)
         if not isinstance(body[2], Atom):
             return "tag is not an atom"
+        if is_bundle(id) and not are_parts(body[3], id):
+            return "not a bundle"
         try:
             packed = passing_on(self._codec.encode, body[3])
             return Gossip(id, body[2], body[3], len(packed), packed)

@@ -1,0 +1,89 @@
+"""A delta as columns, for nodes with ``Feature.COLUMNS``. It needs no term for each entry, and no decoded values::
+
+    {'$barrel_p2p_columns', AreEncoded, Keys, Values, Writers, Stamps, Others}
+
+==============  =========================================================================================
+``Keys``        a list
+``Values``      a list of terms, or with ``AreEncoded`` of their encodings. That of a tombstone is ignored.
+``Writers``     a list of nodes, with 0 for each tombstone
+``Stamps``      a binary with ``STAMP_BYTES`` for each stamp, most significant first
+``Others``      a list with the further dots of each entry, as in ``wire``, or with 0 if there are none
+==============  =========================================================================================
+
+``Writers`` and ``Others`` may be a single item instead, which stands for all entries.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import repeat
+from operator import attrgetter
+from typing import Any, Final
+
+from barrel_p2p._native import STAMP_BYTES
+from barrel_p2p.replication.entry import Entry, Packed, dots_term
+from barrel_p2p.term.types import Atom
+
+COLUMNS: Final = Atom("$barrel_p2p_columns")
+_NONE: Final = 0  # Nodes may differ in the atom that stands for None.
+
+Columns = tuple[Atom, bool, list[Any], list[Any], Any, bytes, Any]
+
+_key, _value, _node, _stamp, _more = map(attrgetter, ("key", "value", "node", "stamp", "more"))
+
+
+def write_columns(entries: Sequence[Entry]) -> Columns:
+    """There is at least one entry, and each has another key."""
+    are_encoded = Packed in map(type, entries)
+    values = list(map(_value, entries))
+    if are_encoded and not all(values):
+        values = [entry.content or _NONE for entry in entries]
+    nodes = list(map(_node, entries))
+    has_one_writer = nodes.count(nodes[0]) == len(nodes)
+    writers = (nodes[0] or _NONE) if has_one_writer else [node or _NONE for node in nodes]
+    stamps = b"".join(map(int.to_bytes, map(_stamp, entries), repeat(STAMP_BYTES)))
+    others: Any = _NONE
+    if any(map(_more, entries)):
+        others = [dots_term(entry.more) if entry.more else _NONE for entry in entries]
+    return COLUMNS, are_encoded, list(map(_key, entries)), values, writers, stamps, others
+
+
+def is_columns(delta: Any) -> bool:
+    """Whether a term has columns of equal length. Their items may be anything."""
+    if type(delta) is not tuple or len(delta) != 7:
+        return False
+    tag, are_encoded, keys, values, writers, stamps, others = delta
+    if type(tag) is not Atom or tag != COLUMNS or type(are_encoded) is not bool:
+        return False
+    if type(keys) is not list or type(values) is not list or type(stamps) is not bytes:
+        return False
+    count = len(keys)
+    if len(values) != count or len(stamps) != count * STAMP_BYTES:
+        return False
+    return (type(writers) is not list or len(writers) == count) and (type(others) is not list or len(others) == count)
+
+
+def are_encoded(columns: Columns) -> bool:
+    return columns[1]
+
+
+def keys_in(columns: Columns) -> list[Any]:
+    return columns[2]
+
+
+def rows_and_stamps(columns: Columns) -> tuple[Iterator[tuple[Any, ...]], bytes]:
+    """The arguments of ``EntryCodec.read_rows``."""
+    _, _, keys, values, writers, stamps, others = columns
+    return zip(keys, values, _items(writers), _items(others), strict=False), stamps
+
+
+def _items(column: Any) -> Iterable[Any]:
+    return column if type(column) is list else repeat(column)
+
+
+def cut(columns: Columns, start: int, end: int) -> Columns:
+    """The entries from ``start`` up to ``end``."""
+    tag, is_encoded, keys, values, writers, stamps, others = columns
+    writers, others = (column[start:end] if type(column) is list else column for column in (writers, others))
+    stamps = stamps[start * STAMP_BYTES : end * STAMP_BYTES]
+    return tag, is_encoded, keys[start:end], values[start:end], writers, stamps, others
