@@ -28,10 +28,12 @@ FILES = (
     "cluster/global_names/test_global.py",
     "cluster/groups/test_groups.py",
     "cluster/maps/test_client_writes.py",
+    "cluster/maps/test_expiring_keys.py",
     "cluster/maps/test_maps.py",
     "cluster/maps/test_maps_kept.py",
     "cluster/node/test_deep_keys.py",
     "cluster/node/test_deleted_files.py",
+    "cluster/node/test_lost_effects.py",
     "cluster/node/test_thread_reads.py",
     "cluster/node/test_turns.py",
     "cluster/process/test_call_order.py",
@@ -42,6 +44,7 @@ FILES = (
     "cluster/registry/test_calls_by_name.py",
     "cluster/registry/test_pools.py",
     "cluster/registry/test_registry.py",
+    "cluster/registry/test_silent_workers.py",
     "cluster/streams/test_giving_way.py",
     "cluster/streams/test_max_streams.py",
     "cluster/streams/test_own_node.py",
@@ -51,6 +54,7 @@ FILES = (
     "cluster/test_restarted_init.py",
     "cluster/test_returned_exports.py",
     "guarantees/test_deposed_leaders.py",
+    "guarantees/test_reach.py",
     "guarantees/test_returning_owners.py",
     "guarantees/test_threads.py",
     "guarantees/test_watches.py",
@@ -64,11 +68,13 @@ FILES = (
     "simulation/entities/test_concurrent_reminders.py",
     "simulation/entities/test_drain.py",
     "simulation/entities/test_entity_examples.py",
+    "simulation/entities/test_huge_keys.py",
     "simulation/entities/test_kept_states.py",
     "simulation/entities/test_methods.py",
     "simulation/entities/test_moving_entities.py",
     "simulation/entities/test_reminder_advice.py",
     "simulation/entities/test_stop_reply.py",
+    "simulation/global_names/test_lost_locks.py",
     "simulation/global_names/test_resolve_functions.py",
     "simulation/global_names/test_turns.py",
     "simulation/global_names/test_user_locks.py",
@@ -77,6 +83,7 @@ FILES = (
     "simulation/membership/test_attachment.py",
     "simulation/membership/test_goodbyes.py",
     "simulation/node/test_beginnings_and_ends.py",
+    "simulation/node/test_effects.py",
     "simulation/node/test_last_messages.py",
     "simulation/node/test_readiness.py",
     "simulation/node/test_watch_stories.py",
@@ -107,6 +114,7 @@ FILES = (
     "simulation/process/test_typed_casts.py",
     "simulation/process/test_whole_values.py",
     "simulation/pubsub/test_pubsub.py",
+    "simulation/pubsub/test_stalled_listeners.py",
     "simulation/storage/test_saved_states.py",
     "simulation/storage/test_two_clusters.py",
     "unit/process/test_gen_server.py",
@@ -119,27 +127,19 @@ FILES = (
 READ_INTERNALS = (
     "cluster/node/test_thread_reads.py::test_each_method_for_any_thread_has_a_row",
     "guarantees/test_watches.py::test_the_watches_of_a_group_list_its_members_once",
-    "simulation/entities/test_call_meaning.py::test_a_node_that_knows_no_classes_of_refusals_gets_a_plain_one",
-    "simulation/global_names/test_user_locks.py::test_a_lock_does_not_wait_for_a_contact_of_the_last_release",
 )
-#: These expect a warning about a weakness that is gone.
-NEED_A_WARNING = ("simulation/atomic/test_atomic_rules.py::test_an_attribute_that_makes_refusals_slow_is_named_once",)
 #: These need an accident of the simulator: that the overlay opens no connection while they count them.
 NEED_AN_ACCIDENT = ("simulation/pubsub/test_pubsub.py::test_many_subscribers_need_no_further_connections",)
 #: These helpers use the internals of a runtime's network and of a key's replies. So they must match today's code.
 HELPERS = ("tests/harness/process/processes.py", "tests/harness/storage/records.py")
 #: Private names that the release's tests use, and how today's code spells them: the file, the old text, the new text.
-RENAMED = (
-    ("tests/cluster/conftest.py", '"PATIENCE"', '"REPLY_TIMEOUT"'),
-    ("tests/harness/replication/past.py", "believe_past", "merge_past_rows"),
-    ("tests/simulation/membership/test_goodbyes.py", "farewell import", "stop_notices import SEARCH_S as"),
-)
+RENAMED: tuple[tuple[str, str, str], ...] = ()
 
 
 if __name__ == "__main__":
     files = [f"tests/{file}" for file in FILES]
     excused = [test for each in BREAKS for test in each.tests]
-    excluded = [f"--deselect=tests/{test}" for test in (*READ_INTERNALS, *NEED_A_WARNING, *NEED_AN_ACCIDENT, *excused)]
+    excluded = [f"--deselect=tests/{test}" for test in (*READ_INTERNALS, *NEED_AN_ACCIDENT, *excused)]
     # The release's sources are in its folder src, which is not on the path. So this Python imports today's code.
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *files, *excluded, *sys.argv[1:]]
     with tempfile.TemporaryDirectory() as tree:

@@ -17,6 +17,7 @@ from upgrade.releases import Release
 SCRIPTS = Path(__file__).parent / "scripts"
 COOKIE = "one cookie for all versions"
 OPS = "ops@127.0.0.1"  # the name of each command
+REFUSES_VERSION_3 = "sent version 3 of the authentication protocol"  # The last release warns of the first dial.
 PATIENCE = 120.0  # seconds; the programs give up earlier, and say what they waited for
 
 
@@ -56,13 +57,13 @@ class Program(Command):
         """The warnings and errors in the log. A busy machine causes those about a blocked event loop."""
         lines = self.log.read_text().splitlines()
         serious = [line for line in lines if line.startswith(("WARNING", "ERROR", "CRITICAL"))]
-        return [line for line in serious if BLOCKED_LOOP not in line]
+        return [line for line in serious if BLOCKED_LOOP not in line and REFUSES_VERSION_3 not in line]
 
 
 def barrel(release: Release, directory: Path, *words: str | Path, status: int = 0) -> str:
     """Run a command of a release, and return all that it has printed."""
     environ = os.environ | {"BARREL_COOKIE": COOKIE, "XDG_DATA_HOME": str(directory)}
-    line = [release.python, "-m", "barrel_p2p.cli", *words, "--as", OPS]
+    line = [release.python, SCRIPTS / "barrel.py", *words, "--as", OPS]
     done = subprocess.run(line, cwd=directory, env=environ, capture_output=True, text=True, timeout=PATIENCE)
     assert done.returncode == status, done.stderr
     return done.stdout + done.stderr

@@ -1,4 +1,4 @@
-"""Stated addresses beside real nodes of the last release, which know none. Each machine is an address of loopback."""
+"""Stated addresses beside real nodes of the last release. Each machine is an address of loopback."""
 
 import pytest
 
@@ -39,18 +39,13 @@ def test_no_call_fails_while_a_cluster_with_one_port_is_upgraded_and_then_takes_
     assert [node.ask("dial", [node.name for node in nodes]) for node in nodes] == [[]] * 4
 
 
-def test_the_error_names_peers_if_an_old_contact_is_the_only_path(start, last_release):
+def test_an_old_contact_passes_the_free_ports_of_new_nodes_on(start, last_release):
     address = ("127.0.0.2", reserve_port())
     contact = start(last_release, "contact@127.0.0.2", listen_port=address[1])
     options = {"contact_nodes": [contact.name], "peers": {contact.name: address}}
     workers = [start(TODAY, f"worker@127.0.0.{number}", **options) for number in (3, 4)]
     settle(contact, *workers)
-    [failure] = workers[0].ask("dial", [workers[1].name])
-    assert "its port hasn't arrived" in failure and "peers" in failure
-
-    contact.stop()
-    settle(start(TODAY, contact.name, listen_port=address[1]), *workers)
-    block_until(lambda: workers[0].ask("dial", [workers[1].name]) == [], PATIENCE)
+    assert workers[0].ask("dial", [workers[1].name]) == []
 
 
 @pytest.mark.parametrize("pod_is_old", [True, False])

@@ -79,6 +79,7 @@ def test_a_node_of_the_last_release_serves_what_it_announces(
             await until(lambda: BILLING in orders.active_view())
             theirs = kernel_of(orders).connections.open[BILLING].announcement
             assert theirs.newest == OURS.newest - 1
+            assert kernel_of(orders).channel(BILLING).auth_version == (None if "epmd_port" in options else 2)
             assert features_asked_for(last_release) <= OURS.features
             await until(lambda: BILLING in orders.members())
             assert set(await call(("names", BILLING), sorted(OURS.features), timeout=30)) <= theirs.features

@@ -1,27 +1,18 @@
-"""Keys that expire beside a node of 0.13.0, and the objects and payloads that it has stored."""
+"""Keys that expire beside a node of the last release, and the objects and payloads that 0.13.0 has stored."""
 
 from __future__ import annotations
 
 import json
-import os
-import subprocess
 import zipfile
 
 import pytest
 
-from harness.cli.shell import BARREL
 from harness.waiting import block_until
 from upgrade.releases import TODAY, V0_13_0, built
-from upgrade.running import COOKIE, Program, addresses
+from upgrade.running import OPS, Program, addresses, barrel
 
 NAMES = [OLD, NEW] = ["old@127.0.0.1", "new@127.0.0.1"]
-OPS = "ops@127.0.0.1"
 ANN = {"name": "ann", "roles": ["admin"]}
-
-
-@pytest.fixture
-def before():
-    return built(V0_13_0)
 
 
 @pytest.fixture
@@ -48,19 +39,17 @@ def test_the_last_release_keeps_expired_keys_and_none_returns_from_there(last_re
         assert ["ttl_ms=3000 here" in line for line in new.complaints()] == [True]
 
 
-def test_objects_that_are_not_frozen_open_whole(before, start, tmp_path):
-    def barrel(command, *words):
-        environ = os.environ | {"BARREL_COOKIE": COOKIE, "XDG_DATA_HOME": str(tmp_path)}
-        done = subprocess.run([*command, *words, "--as", OPS], cwd=tmp_path, env=environ, capture_output=True)
-        assert done.returncode == 0, done.stderr
+def test_objects_that_are_not_frozen_open_whole(old_files, start, tmp_path):
+    def write():
+        with start(built(V0_13_0), OLD) as old:
+            old.ask("add_user", "ann")
+            barrel(built(V0_13_0), tmp_path, "backup", OLD, "archive")
 
-    with start(before, OLD) as old:
-        old.ask("add_user", "ann")
-        barrel([before.python.with_name("barrel")], "backup", OLD, "archive")
+    old_files("unfrozen-objects", write)
     with zipfile.ZipFile(tmp_path / "archive") as archive:
         assert json.loads(archive.read("barrel_p2p.json"))["version"] == 1
     with start(TODAY, NEW) as new:
-        barrel(BARREL, "restore", NEW, "archive")
+        barrel(TODAY, tmp_path, "restore", NEW, "archive")
         assert new.ask("user", "ann") == [ANN, False]
         assert "@dataclass(frozen=True)" in new.ask("add_user", "bob")
     with start(TODAY, OLD) as upgraded:
@@ -70,16 +59,20 @@ def test_objects_that_are_not_frozen_open_whole(before, start, tmp_path):
         assert upgraded.ask("user", "ann") == [ANN, True]
 
 
-def test_objects_that_the_last_release_sends_arrive_whole(last_release, start):
+def test_objects_that_the_last_release_sends_arrive_whole(last_release, start, tmp_path):
+    (tmp_path / "frozen").touch()
     with start(last_release, OLD) as old, start(TODAY, NEW, [OLD]) as new:
         old.ask("add_user", "ann")
-        assert new.ask("user", "ann") == [ANN, False]
+        assert new.ask("user", "ann") == [ANN, True]
 
 
-def test_payloads_with_a_renamed_field_stay_stored_and_then_open_whole(before, start, tmp_path):
-    with start(before, OLD) as old:
-        old.ask("plan_charges")
-        old.kill()
+def test_payloads_with_a_renamed_field_stay_stored_and_then_open_whole(old_files, start, tmp_path):
+    def write():
+        with start(built(V0_13_0), OLD) as old:
+            old.ask("plan_charges")
+            old.kill()
+
+    old_files("renamed-payloads", write)
     (tmp_path / "renamed").touch()
     with start(TODAY, OLD) as upgraded:
         upgraded.ask("run_charges")

@@ -196,7 +196,7 @@ class Cluster:
 @pytest.mark.costly
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("carrier", ["barrel_p2p", "inet_tcp"])
-def test_three_nodes_are_upgraded_one_by_one_under_load(carrier, last_release, tmp_path):
+def test_three_nodes_are_upgraded_one_by_one_under_load_and_go_back(carrier, last_release, tmp_path):
     with ExitStack() as stack:
         cluster = Cluster(tmp_path, carrier, stack)
         cluster.put_to_work(*[cluster.start(last_release, name) for name in NAMES])
@@ -209,10 +209,11 @@ def test_three_nodes_are_upgraded_one_by_one_under_load(carrier, last_release, t
             (BERLIN, TODAY, LEASE_AND_MORE),
             (OSAKA, last_release, LEASE_AND_MORE),  # an old node can restart in the middle, and joins new ones then
             (OSAKA, TODAY, 0),
+            *((name, last_release, 0) for name in (OSAKA, BERLIN, LISBON)),
         ]:
             cluster.restart(name, release)
             assert cluster.run(seconds) == at_first
-            if name == BERLIN:
+            if (name, release) == (BERLIN, TODAY):
                 cluster.use_all_features()
 
         for client in cluster.clients:

@@ -18,11 +18,15 @@ def settings() -> dict:
     logging.basicConfig(level="INFO", format="%(levelname)s %(name)s %(asctime)s %(message)s")
     options = json.loads(sys.argv[1])
     options["peers"] = {name: tuple(address) for name, address in options.get("peers", {}).items()}
-    if "TEST_CLOCK_BEHIND_S" in os.environ:
-        set_clock_back(float(os.environ["TEST_CLOCK_BEHIND_S"]) / 86_400)
+    follow_test_clock()
     if "TEST_LASTING_CERTIFICATES" in os.environ:
         prolong_certificates()
     return options
+
+
+def follow_test_clock() -> None:
+    if "TEST_CLOCK_BEHIND_S" in os.environ:
+        set_clock_back(float(os.environ["TEST_CLOCK_BEHIND_S"]) / 86_400)
 
 
 def set_clock_back(days: float) -> None:

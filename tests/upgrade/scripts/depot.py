@@ -1,4 +1,7 @@
-"""A node with what 0.13.0 began to store: the id of its cluster, the attempts of reminders, and pages of replies."""
+"""A node with what 0.13.0 began to store: the id of its cluster, the attempts of reminders, and pages of replies.
+
+Its visits need 0.14.0, which began to store deleted maps, and the stamps of keys in a backup.
+"""
 
 from __future__ import annotations
 
@@ -13,9 +16,9 @@ from barrel_p2p import Entity, attempt, method
 attempts: dict[str, list[int]] = {"entity": [], "function": []}
 
 
-@dataclass
+@dataclass(frozen=not barrel_p2p.__version__.startswith("0.13."))
 class Crate:
-    """It isn't frozen."""
+    """Only 0.13.0 stores an object that isn't frozen."""
 
     items: list[str]
 
@@ -48,11 +51,11 @@ class Parcel(Entity):
 class Depot:
     def __init__(self, node):
         self.node = node
-        self.crates = node.maps.open("crates", persist=True)
         node.entities.register(Parcel)
         node.reminders.handle("collect", lambda key, payload: fail("function"))
 
     async def init(self):
+        self.crates = self.node.maps.open("crates", persist=True)
         is_new = await self.node.entities.init()
         await until(lambda: self.node.ready, "the node is ready")
         return is_new
@@ -64,6 +67,15 @@ class Depot:
 
     async def items(self):
         return self.crates["tea"].items
+
+    async def visit(self, *names):
+        """Return the visitors of the last hour."""
+        visits = await self.node.maps.aopen("visits", persist=True, ttl_ms=3_600_000)
+        visits.update(dict.fromkeys(names, True))
+        return sorted(visits)
+
+    async def delete_crates(self):
+        self.node.maps.delete("crates")
 
     async def scan(self, count):
         return [await Parcel.ref("busy", timeout=PATIENCE, request_id=each).scan() for each in range(count)]
