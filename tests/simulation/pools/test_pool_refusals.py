@@ -53,7 +53,7 @@ async def load(caller, ask, requests):
 @pytest.mark.parametrize("address", [POOL, PREFERRING], ids=["any", "prefer"])
 @pytest.mark.parametrize("near", [1, 2])
 @pytest.mark.parametrize(
-    ("way", "asked"), [("ask", (False, 0.3)), ("ask", (False, 1, 0.02)), ("alone", (False, 0.02))], ids=str
+    ("way", "asked"), [("ask", (False, 0.3)), ("ask", (False, 0.6, 0.02)), ("alone", (False, 0.02))], ids=str
 )
 @story
 async def test_a_worker_that_refuses_all_gets_few_calls_until_it_recovers(world, address, near, way, asked):
