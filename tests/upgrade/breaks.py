@@ -36,6 +36,13 @@ BREAKS: tuple[Break, ...] = (
         "a reply or a streamed item that can't be encoded",
         tests=("cluster/process/test_methods.py::test_an_item_that_is_not_sent_is_an_error",),
     ),
+    Break("a new field in the objects of a map"),
+    Break("a field with a `StrEnum` or an `IntEnum` deeper inside"),
+    Break(
+        "a map that relies on `max_bytes`",
+        # It patches the private function that has read decoded values.
+        tests=("simulation/maps/test_flush.py::test_the_work_follows_the_writes_and_not_the_map",),
+    ),
     # Changes with an error
 )
 
