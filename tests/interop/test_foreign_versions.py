@@ -8,7 +8,7 @@ import pytest
 from barrel_p2p import Atom, AuthError, HandshakeError, NotConnected, client, send
 from foreign import VERSIONS, ForeignNode
 from foreign.auth import Exchange, OtherVersion
-from harness.distribution.beside_foreign import COOKIE, ERL, as_alice, beside_foreign
+from harness.distribution.beside_foreign import COOKIE, ERL, as_alice, beside_foreign, meet
 from harness.internals import kernel_of
 from harness.logs import warnings_in
 from harness.waiting import until
@@ -148,3 +148,33 @@ async def test_a_ready_node_has_the_services_of_members_that_only_its_contact_kn
         async with as_alice(tmp_path, contact_nodes=[ERL], peers=peers) as alice:
             await alice.wait_ready()
             assert [service.node for service in alice.registry.lookup(Atom("db"))] == [other_name]
+
+
+@pytest.mark.slow
+async def test_a_key_that_only_the_erlang_node_prunes_stays_and_causes_no_more_traffic(cluster):
+    """79cb241 keeps only the last writer of a key, and prunes the key with that writer."""
+    bob, alice = await cluster.neighbours("bob", "alice")
+    async with ForeignNode(ERL, cookie=cluster.options("alice")["cookie"], is_current=True) as erl:
+        theirs = erl.library.open_map("users")
+        await meet(alice, erl)
+        first, last = [await node.maps.aopen("users", prune_on_peer_down=True) for node in (alice, bob)]
+        first["ann"] = 1
+        await until(lambda: "ann" in last)
+        last["ann"] = 2
+        await until(lambda: first["ann"] == 2)
+        await bob.stop()
+        await until(lambda: bob.name not in alice.members())
+        broadcasts = len(erl.library.broadcasts(theirs.name))
+
+        for _ in range(5):
+            theirs.replica.entries.clear()
+            theirs.ask(alice.name)
+            await until(theirs.contents)
+            [(index, (key, (tag, value, dots)))] = theirs.replica.entries.items()
+            assert sorted(node for node, _ in dots) == [alice.name, bob.name]
+            theirs.replica.entries[index] = key, (tag, value, {dot: True for dot in dots if dot[0] == bob.name})
+            requests = theirs.requests
+            await first.synced()
+            assert theirs.requests > requests
+        assert dict(first) == {"ann": 2}
+        assert len(erl.library.broadcasts(theirs.name)) == broadcasts

@@ -19,7 +19,8 @@ from harness.internals import kernel_of
 from harness.logs import warnings_in
 from harness.os_process import Command
 from harness.waiting import until
-from upgrade.releases import V0_1_0, V0_2_0, V0_3_0, V0_4_0, Release, built, needs_release
+from upgrade.releases import TODAY, V0_1_0, V0_2_0, V0_3_0, V0_4_0, Release, built, needs_release
+from upgrade.running import REFUSES_VERSION_3, Program, barrel
 
 BILLING = Atom("billing@127.0.0.1")
 
@@ -112,3 +113,12 @@ def test_an_earlier_release_is_refused_and_named_once(
             assert not orders.nodes()
 
     run(story, tmp_path)
+
+
+def test_the_last_release_warns_once_of_version_3_and_doctor_names_version_2(tmp_path, last_release):
+    with Program(last_release, "dialer.py", tmp_path, BILLING, listen_port=0) as old:
+        for _ in range(2):
+            text = " ".join(barrel(TODAY, tmp_path, "doctor", BILLING).split())
+            assert f"has version 2. Its signatures can be relayed. Upgrade {BILLING}" in text
+        assert old.log.read_text().count(REFUSES_VERSION_3) == 1
+        assert old.complaints() == []

@@ -205,6 +205,7 @@ def test_doctor_finds_all_well(shell: Shell) -> None:
     text = shell.run("doctor", BOB)
     assert set(marks(text).values()) == {"✓"} and len(marks(text)) == 8, text
     assert "first seen and pinned now" in text and lines["key"].removesuffix(" (new)") in text
+    assert "The key exchange has version 3." in text and "Upgrade" not in text
     assert "as pinned" in shell.run("doctor", BOB)
 
 
