@@ -102,7 +102,8 @@ class Entities:
                 ``StateUnavailable``. ``"serve"``: they go on. A key may then have two histories, of which one is
                 discarded and logged.
             drain_timeout: Seconds in which a busy entity may finish its calls when it moves or its node stops. Then it
-                is interrupted, and its open calls fail. Default: 60.
+                is interrupted, and its open calls fail. A move from a host that stays waits for a running reminder
+                without a limit. Default: 60.
             concurrent_reminders: Whether ``handle_reminder`` runs beside the entity's other messages, as a concurrent
                 method does. An entity still runs one reminder at a time. Default: False.
             max_running_reminders: How many reminders of the kind run at a time on this host, from 1 to 10,000. The
@@ -285,7 +286,7 @@ class Entities:
         Args:
             reminders: Remove the key's reminders too. Otherwise they wake it again.
         """
-        request = wire.Replace(Key(key).row(), b"", overwrites=True, removes_reminders=bool(reminders))
+        request = wire.Delete(Key(key).row(), removes_reminders=bool(reminders))
         return (await self._admin.ask(_text_of(kind), through, request)).found
 
     async def backup(

@@ -198,7 +198,7 @@ async def test_malformed_requests_and_answers_change_nothing(world):
     host = await world.start("n1", shop, admin_nodes=("ops@*",))
     ops = await world.start("ops", contact_nodes=(host.name,))
     await ask(ops, "ann", "add", "tea")
-    good = wire.encode(wire.Question(1, KIND, wire.Replace(b"no key", b"state", True)))
+    good = wire.encode(wire.Question(1, KIND, wire.Delete(b"no key")))
     for message in [
         7,
         "text",

@@ -2,7 +2,7 @@
 
 The key is a term. The value is the term ``{DueMs, Payload, Version}``. The reminder of a function is *parked*:
 its stored time is far ahead, so that no Erlang node fires it (see ``kinds``). It has its real time and no version here.
-If attempts have failed, a second term follows: ``{Failures, Crashes, RetryMs}``. A member of 0.13.0 ignores it.
+If attempts have failed, a second term follows: ``{Failures, Crashes, RetryMs}``.
 Schedules are left out, because each start of the program makes them again.
 """
 

@@ -107,7 +107,7 @@ async def write_kind(admin: StateAdmin, kind: str, host: Atom, out: OpenFile, fi
 
 
 async def _reminders(admin: StateAdmin, kind: str, host: str) -> dict[tuple[bytes, str], wire.Reminder]:
-    listed = admin.pages(kind, host, of_reminders=True, whole=True)
+    listed = admin.pages(kind, host, of_reminders=True)
     return {(each.row, each.name): each async for page in listed for each in page.reminders}
 
 

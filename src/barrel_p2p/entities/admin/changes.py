@@ -49,22 +49,17 @@ class Changes:
 
     # --- restoring and deleting ---------------------------------------------------------------------------------------
 
-    async def replace(self, request: wire.Replace) -> bool:
+    async def delete(self, request: wire.Delete) -> bool:
         """Return whether the key had a state."""
         row, states = request.row, self._states
         key = key_of(row)
         wall_ms = self._context.calendar.wall_ms()
-        if request.state:
-            saved = await self._admitted(request.state)
-            change = records.restoring(saved, wall_ms, overwrites=request.overwrites)
-        else:
-            has_twin = await _adopt_before_deletion(states, key)
-            change = records.deleting(removes_reminders=request.removes_reminders, has_twin=has_twin)
+        has_twin = await _adopt_before_deletion(states, key)
+        change = records.deleting(removes_reminders=request.removes_reminders, has_twin=has_twin)
         if request.removes_reminders:
             await self._host.migration.cancel_all(key)
-        (old,) = [old async for _, old in self._change({row: change}, overwrites=request.overwrites)]
-        if not request.state:
-            await segments.delete_all(states.checked_store(), states.kind, row, old, wall_ms)
+        (old,) = [old async for _, old in self._change({row: change}, overwrites=True)]
+        await segments.delete_all(states.checked_store(), states.kind, row, old, wall_ms)
         return bool(old.state)
 
     async def restore(self, request: wire.RestoreAll) -> wire.Result:

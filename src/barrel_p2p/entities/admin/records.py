@@ -18,11 +18,6 @@ from barrel_p2p.errors import DecodeError
 from barrel_p2p.storage import listing
 
 
-def rows(host: HostDriver) -> AsyncGenerator[bytes, None]:
-    """Yield each row that has a record."""
-    return listing.keys(host.states.checked_store(), host.kind, _is_record)
-
-
 def _is_record(row: bytes) -> bool:
     return row != LAYOUT_ROW and not segments.is_segment(row)
 
@@ -38,7 +33,7 @@ async def rows_with_states(host: HostDriver) -> AsyncGenerator[bytes, None]:
                 if decode(data).state:
                     yield row
     else:
-        async with aclosing(rows(host)) as found:
+        async with aclosing(listing.keys(host.states.checked_store(), host.kind, _is_record)) as found:
             async for row in found:
                 yield row
 
@@ -61,17 +56,11 @@ async def entries(host: HostDriver, *, whole: bool) -> AsyncGenerator[wire.Entry
                 yield row, data
 
 
-async def reminders(host: HostDriver, *, also_of_records: bool) -> AsyncGenerator[wire.Reminder, None]:
-    """Yield reminders as a backup without records has them, without their payloads."""
+async def reminders(host: HostDriver) -> AsyncGenerator[wire.Reminder, None]:
+    """Yield the reminders that have not moved into records yet."""
     encode = host.context.codec.encode_stored
     async for key, name, at_ms in host.migration.all():
         yield wire.Reminder(Key(key).row(), encode(key), name, at_ms)
-    if also_of_records and await host.states.layout.refresh():
-        async with _items(host) as items:
-            async for row, data in items:
-                record = decode(data)
-                for name, reminder in record.reminders.items():
-                    yield wire.Reminder(row, record.key or encode(term_of(row)), name, reminder.at_ms)
 
 
 async def read(host: HostDriver, row: bytes) -> bytes:

@@ -115,13 +115,11 @@ class StateAdmin(NodeService):
             raise Refused(f"the client {node} can't initialize a cluster: name a node with a data_dir in through=")
         return not (await self._ask("", node, wire.Init())).found
 
-    async def pages(
-        self, kind: str, host: str, *, of_reminders: bool = False, whole: bool = False
-    ) -> AsyncGenerator[wire.Result, None]:
-        """Yield the keys that have a state, or the reminders."""
+    async def pages(self, kind: str, host: str, *, of_reminders: bool = False) -> AsyncGenerator[wire.Result, None]:
+        """Yield the keys that have a state, or the reminders that are in no record."""
         cursor = 0
         while True:
-            page = await self.ask(kind, host, wire.List(cursor, of_reminders, whole))
+            page = await self.ask(kind, host, wire.List(cursor, of_reminders, whole=of_reminders))
             yield page
             if not (cursor := page.cursor):
                 return
@@ -139,8 +137,8 @@ class StateAdmin(NodeService):
             return
         if isinstance(request, wire.Init) and request.is_passed_on:  # It changes nothing.
             return
-        is_passed_on = isinstance(request, (wire.Evict, wire.EvictAll)) or (
-            isinstance(request, (wire.Forget, wire.Locate, wire.Release, wire.ReleaseAll)) and request.is_passed_on
+        is_passed_on = isinstance(request, wire.EvictAll) or (
+            isinstance(request, (wire.Forget, wire.Locate, wire.ReleaseAll)) and request.is_passed_on
         )
         if not (channel.is_admin or (is_passed_on and channel.name in self.living(kind))):
             raise Refused(
@@ -163,12 +161,12 @@ class StateAdmin(NodeService):
         states = host.states
         changes = Changes(host, self._entities, partial(self._ask, kind))
         match request:
-            case wire.List(cursor, False, whole):
-                begin = partial(records.rows if whole else records.rows_with_states, host)
+            case wire.List(cursor, False):
+                begin = partial(records.rows_with_states, host)
                 rows, cursor = await self._keys.page(requester, kind, begin, cursor)
                 return wire.Result(rows=rows, cursor=cursor)
-            case wire.List(cursor, _, whole):
-                listed = partial(records.reminders, host, also_of_records=not whole)
+            case wire.List(cursor):
+                listed = partial(records.reminders, host)
                 reminders, cursor = await self._reminders.page(requester, kind, listed, cursor)
                 return wire.Result(reminders=reminders, cursor=cursor)
             case wire.Scan(cursor, whole):
@@ -176,21 +174,15 @@ class StateAdmin(NodeService):
                     requester, kind, partial(records.entries, host, whole=whole), cursor
                 )
                 return wire.Result(entries=entries, cursor=cursor)
-            case wire.Read(row, whole):
-                data = await records.read(host, row)
-                return wire.Result(state=data if whole else decode(data).state)
-            case wire.Replace():
-                return wire.Result(found=await changes.replace(request))
+            case wire.Read(row):
+                return wire.Result(state=decode(await records.read(host, row)).state)
+            case wire.Delete():
+                return wire.Result(found=await changes.delete(request))
             case wire.RestoreAll():
                 return await changes.restore(request)
-            case wire.Release(row, is_passed_on):
-                await changes.release([row], is_passed_on=is_passed_on)
-                return wire.Result()
             case wire.ReleaseAll(rows, is_passed_on):
                 await changes.release(rows, is_passed_on=is_passed_on)
                 return wire.Result()
-            case wire.Evict(row):
-                return wire.Result(found=bool(await changes.evict([row], [row])))
             case wire.EvictAll(rows, timed):
                 return wire.Result(rows=await changes.evict(rows, timed))
             case wire.Locate(row, restarts, True):
@@ -223,7 +215,7 @@ class StateAdmin(NodeService):
         return wire.Result(found=True)
 
     async def _losses_on(self, host: Atom) -> tuple[str, ...]:
-        with suppress(BarrelError, TimeoutError):  # A host of 0.13.0 refuses.
+        with suppress(BarrelError, TimeoutError):  # That host may be stopping.
             async with self.context.timeout(2 * FIND_S):
                 return (await self._ask("", host, wire.Init(is_passed_on=True))).names
         return ()

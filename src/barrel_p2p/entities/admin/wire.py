@@ -1,8 +1,4 @@
-"""The requests of operators to a host. Each message is one binary of MessagePack, sent to ``SERVICE``.
-
-A node of 0.13.0 copies key by key while it has no connection to a host. Only it sends ``Evict``, ``Release``, a
-``Replace`` with a state, and a ``Read`` or a ``List`` of whole records.
-"""
+"""The requests of operators to a host. Each message is one binary of MessagePack, sent to ``SERVICE``."""
 
 from __future__ import annotations
 
@@ -44,7 +40,7 @@ class Reminder(Struct, frozen=True, array_like=True):
 class List(Struct, frozen=True, tag="list"):
     """Asks for the next keys or reminders of a listing. The cursor 0 begins one.
 
-    ``whole``: the requester reads whole records. It gets also the keys without a state, and no reminder of a record.
+    The reminders are those that are in no record. A host of 0.14.0 must be told so with ``whole``.
     """
 
     cursor: int
@@ -53,35 +49,21 @@ class List(Struct, frozen=True, tag="list"):
 
 
 class Read(Struct, frozen=True, tag="read"):
-    """Asks for the state of a key, or for its ``whole`` record."""
+    """Asks for the state of a key."""
 
     row: Row
-    whole: bool = False
 
 
-class Replace(Struct, frozen=True, tag="replace"):
-    """Store or delete a state, and end the key's process. The result says whether there was a state before.
+class Delete(Struct, frozen=True, tag="replace"):
+    """Delete a state, and end the key's process. The result says whether there was a state.
 
-    ``state`` may be a whole record, and a deletion may remove the reminders too.
+    ``state`` and ``overwrites`` never vary, but a host of 0.14.0 requires them.
     """
 
     row: Row
-    state: State
-    overwrites: bool
     removes_reminders: bool = False
-
-
-class Release(Struct, frozen=True, tag="release"):
-    """Give the reminders that a restore has held their real times."""
-
-    row: Row
-    is_passed_on: bool = False
-
-
-class Evict(Struct, frozen=True, tag="evict"):
-    """Between hosts: end the key's process at once. The result says whether it may have begun to save."""
-
-    row: Row
+    state: Annotated[bytes, Meta(max_length=0)] = b""
+    overwrites: bool = True
 
 
 class Locate(Struct, frozen=True, tag="locate"):
@@ -142,12 +124,17 @@ class RestoreAll(Struct, frozen=True, tag="restore all"):
 
 
 class ReleaseAll(Struct, frozen=True, tag="release all"):
+    """Give the reminders that a restore has held their real times."""
+
     rows: Rows
     is_passed_on: bool = False
 
 
 class EvictAll(Struct, frozen=True, tag="evict all"):
-    """The result has the keys that may have begun to save. Only the records of the keys in ``timed`` may be due."""
+    """Between hosts: end the processes of these keys at once.
+
+    The result has the keys that may have begun to save. Only the records of the keys in ``timed`` may be due.
+    """
 
     rows: Rows
     timed: Rows
@@ -204,7 +191,7 @@ class SyncTable(Struct, frozen=True, tag="sync table"):
 
 PageRequest = Scan | RestoreAll | ReleaseAll | EvictAll
 NodeRequest = Survey | Pause | Resume | ReadTable | WriteTable | SyncTable  # to any node, and for no kind
-KindRequest = List | Read | Replace | Release | Evict | Locate | RemindersOf | Hosts | Forget | PageRequest
+KindRequest = List | Read | Delete | Locate | RemindersOf | Hosts | Forget | PageRequest
 Request = KindRequest | NodeRequest | Init
 
 
@@ -219,8 +206,8 @@ class Inventory(Struct, frozen=True):
         saved_kinds: Those that have saved states in the embedded store, on whichever hosts.
         maps: The persistent maps that are open on the node.
         closed_maps: Those that only have a file there.
-        deleted_maps: Those that the program has deleted there, each with other holders. 0.13.0 sends none.
-        unreached: The node's contacts and former members, if it has never met a member in this incarnation. Likewise.
+        deleted_maps: Those that the program has deleted there, each with other holders.
+        unreached: The node's contacts and former members, if it has never met a member in this incarnation.
     """
 
     is_ready: bool
@@ -231,8 +218,8 @@ class Inventory(Struct, frozen=True):
     saved_kinds: tuple[str, ...]
     maps: tuple[str, ...]
     closed_maps: tuple[str, ...]
-    deleted_maps: dict[str, tuple[str, ...]] = {}
-    unreached: tuple[str, ...] = ()
+    deleted_maps: dict[str, tuple[str, ...]]
+    unreached: tuple[str, ...]
 
 
 class Result(Struct, frozen=True, omit_defaults=True, tag="result"):

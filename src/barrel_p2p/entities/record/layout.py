@@ -13,13 +13,11 @@ from typing import Any, Final
 
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.keys import LAYOUT_ROW
-from barrel_p2p.entities.record.record import VERSION
 from barrel_p2p.errors import StaleEpoch
 from barrel_p2p.storage.contract import Store, unavailable
 from barrel_p2p.term.types import Atom
 
 SETTING: Final = "layout"
-READS: Final = "reads_records"  # A host of 0.13.0 writes segments of replies only if each host registers this.
 STATES: Final = "states"
 RECORDS: Final = "records"
 TIMEOUT_S: Final = 15.0  # How long a request waits for its turn to write the row.
@@ -48,7 +46,7 @@ class Layout:
         self.on_records: list[Callable[[], None]] = []
 
     def settings(self) -> dict[str, Any]:
-        return {SETTING: RECORDS if self.has_records else STATES, READS: VERSION}
+        return {SETTING: RECORDS if self.has_records else STATES}
 
     def set_hosts(self, settings: Mapping[Atom, Mapping[Any, Any]]) -> None:
         if any(theirs.get(SETTING) == RECORDS for theirs in settings.values()):
