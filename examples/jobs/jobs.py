@@ -7,6 +7,7 @@ from barrel_p2p import Entity, GenServer, Node, attempt, idempotency_key, method
 
 CONVERTERS = via("pool", "converters")
 MAX_ATTEMPTS = 5
+STEP_S = 1800
 
 
 class Converter(GenServer):
@@ -27,7 +28,7 @@ class Status:
 class Job(Entity):
     kind = "job"
     concurrent_reminders = True  # ``progress`` answers while a step runs.
-    max_running_reminders = 8  # The steps that one host runs at a time.
+    max_running_reminders = 32  # The steps that one host runs at a time.
 
     async def init(self, key: str, state: Status | None = None) -> None:
         self.status = state
@@ -53,7 +54,8 @@ class Job(Entity):
         elif attempt() > MAX_ATTEMPTS:
             status.outcome = "failed"
         else:
-            await Converter.at(CONVERTERS, timeout=60).convert(self.key, status.converted)
+            async with asyncio.timeout(STEP_S):
+                await Converter.at(CONVERTERS, timeout=None).convert(self.key, status.converted)
             status.converted += 1
         await self.save(status)
         if status.outcome is None:

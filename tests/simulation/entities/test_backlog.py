@@ -168,12 +168,12 @@ async def test_the_gauges_count_each_waiting_reminder_once_while_hosts_come_and_
 async def test_the_gauges_show_reminders_that_wait_for_a_backup_without_any_limit(world):
     office = Office(max_running_reminders=None)
     host = await world.start("host", office)
-    await host.run(hosted(host).pause_reminders)
+    await host.run(hosted(host).pause.begin, is_restore=False)
     await office.submit(host, range(3))
     await host.run(office.Job.ref("later").submit, 25)
     await asyncio.sleep(5)
     assert await gauges(host) == (3, pytest.approx(5, abs=0.5))
-    await host.run(hosted(host).resume_reminders)
+    await host.run(hosted(host).pause.end)
     await asyncio.sleep(0.5)
     assert await gauges(host) == (0, 0) and len(office.runs) == 3
 

@@ -3,7 +3,7 @@
 import pytest
 
 from harness.samples import seeds
-from harness.storage import operations
+from harness.storage import long_jobs, operations
 from harness.storage.histories import problems
 
 pytestmark = pytest.mark.slow
@@ -17,3 +17,8 @@ def test_every_answer_is_a_beginning_of_the_final_history(seed):
 @pytest.mark.parametrize("seed", seeds(2, first=1, for_release=4))
 def test_restores_and_forgotten_hosts_neither_lose_nor_revive_a_state(seed, tmp_path):
     operations.play(seed, tmp_path / "backup")
+
+
+@pytest.mark.parametrize("seed", seeds(2, first=1, for_release=6))
+def test_long_jobs_run_once_across_joins_and_backups_and_each_restore_is_consistent(seed, tmp_path):
+    long_jobs.play(seed, tmp_path)

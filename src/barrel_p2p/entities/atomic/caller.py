@@ -65,6 +65,8 @@ class AtomicCalls:
             )
         call = AtomicCall(to, id_of(to.name), request, names, timeout, given_id, self._header(request, given_id))
         if run is not None and given_id is not None:  # Without an id, a second run would make a new call.
+            if run.entity.freeze is not None:  # A backup could have this step, and lack the step before it.
+                await run.entity.freeze.wait()
             call.join(run)
         try:
             return await self._make(call)

@@ -17,6 +17,7 @@ from barrel_p2p.entities.atomic.archive import Archive
 from barrel_p2p.entities.atomic.replies import Replies
 from barrel_p2p.entities.atomic.wire import digest
 from barrel_p2p.entities.keys import Key
+from barrel_p2p.entities.record.freeze import Freeze
 from barrel_p2p.entities.record.lease import StateLease
 from barrel_p2p.entities.record.record import Change, Hold, Record, ReminderId
 from barrel_p2p.entities.request import Call
@@ -63,6 +64,7 @@ class EntityProcess(Protocol):
     lease: StateLease
     is_over: bool
     atomic: AtomicState | None
+    freeze: Freeze | None
 
     @property
     def is_starting(self) -> bool: ...

@@ -12,6 +12,10 @@ must not keep it from ending, so it leaves more and more calls to its successor:
 Calls that wait for their ``max_concurrency`` are left to the successor too, unless a call of another name is open.
 Concurrent reminders and the casts of concurrent methods are finished like calls, but begin only while a caller of
 step 1 waits.
+
+On a host that stays, a running reminder *spares* its process, however long it takes. The process is not interrupted,
+and stays in its step. Once ``drain_timeout`` has passed, it begins no further reminder. Its time begins again when the
+reminder has returned, or the host no longer stays.
 """
 
 from __future__ import annotations
@@ -45,6 +49,7 @@ log = logging.getLogger("barrel_p2p.entities")
 
 CASTS: Final = b""  # Among the open calls, this reference stands for all running casts.
 POLL_INTERVAL_S: Final = 0.05  # The interval at which a draining process checks whether its calls are answered.
+LAST_REPLY_S: Final = 2.0  # A call that has had its ``drain_timeout`` gets this time after a reminder that spared it.
 HANDOFF_TIMEOUT_S: Final = 10.0  # The time for ``handoff``, the last save and ``terminate`` after ``drain_timeout``.
 
 
@@ -74,6 +79,8 @@ class DrainingHost(Protocol):
 
     def tell(self, event: events.Event) -> None: ...
     def kill(self, entity: Any) -> None: ...
+    def spares(self, entity: Any) -> bool: ...
+    def interrupts(self, entity: Any) -> None: ...
 
 
 class Drain:
@@ -82,6 +89,8 @@ class Drain:
     Attributes:
         is_idle: The process ends because nobody needs it, and not because it moves.
         has_saved: The process has called ``save`` since its ``handoff`` began.
+        is_cut: Its time is up.
+        set_aside: The calls for reminders that have come while it was spared.
     """
 
     def __init__(self, entity: Draining, host: DrainingHost, *, is_idle: bool) -> None:
@@ -92,33 +101,39 @@ class Drain:
         self._awaited = entity.open_calls()  # These were open when the present step began, and may still be.
         self.has_saved = False
         self._has_handed_over = False
-        self._is_cut = False
+        self.is_cut = False
+        self.set_aside: list[Any] = []
+        self._may_be_spared = True
+        self._overdue: set[bytes] | None = None  # The calls that were open when a reminder put off the cut.
         self._has_cancelled = False
         self._is_done = False  # The process ends because of the drain, and not by itself.
         self._timers = Timers(host.context)
         self._timers.start("poll", POLL_INTERVAL_S, self._poll, True)
-        self._timers.start("cut", host.drain_timeout, self._cut, f"its drain_timeout of {host.drain_timeout:g} s")
+        self._timers.start("cut", host.drain_timeout, self._time_is_up)
 
-    def cut_after(self, seconds: float) -> None:
-        """Give the process less time than its ``drain_timeout``."""
-        if not self._is_cut:
-            self._timers.start("cut", seconds, self._cut, f"{seconds:g} s")
+    def cut_after(self, seconds: float, limit: str) -> None:
+        """Interrupt the process then, even in a reminder. ``limit`` tells the log how long it has had."""
+        if not self.is_cut:
+            self._may_be_spared = False
+            self._timers.start("cut", seconds, self._cut, limit)
 
-    def cut_now(self, limit: str) -> None:
-        """Interrupt the process. ``limit`` tells the log how long it has had."""
-        if not self._is_cut:
-            self._timers.start("cut", 0, self._cut, limit)
+    def review(self) -> None:
+        """Call this when the process may no longer be spared. Until then, nothing polls for it."""
+        self._timers.ensure("poll", POLL_INTERVAL_S, self._poll)
+
+    def _is_spared(self) -> bool:
+        return self._may_be_spared and self._entity.takes_messages and self._host.spares(self._entity)
 
     def is_finished(self) -> bool:
         """Whether the process has no call left to finish. Ask before it waits for a message."""
         self._advance()
-        return self._is_cut or not self._awaited
+        return self.is_cut or not self._awaited
 
     @property
     def may_stay(self) -> bool:
         """Whether the process has something to hand over, and nothing forces it to end."""
         has_handoff = getattr(self._entity.server.handoff, "__func__", None) is not GenServer.handoff
-        return self.is_idle and has_handoff and not self._is_cut
+        return self.is_idle and has_handoff and not self.is_cut
 
     def stop(self) -> NoReturn:
         self._is_done = True
@@ -126,7 +141,7 @@ class Drain:
 
     def may_need(self, method: str) -> bool:
         """Whether an open call may depend on the waiting calls of a limited method."""
-        return any(name != method for ref, name in self._awaited.items() if ref != CASTS)
+        return self._is_spared() or any(name != method for ref, name in self._awaited.items() if ref != CASTS)
 
     async def next_message(self, timeout: float | None) -> Any:
         slow = set(self._awaited.values())
@@ -135,13 +150,26 @@ class Drain:
         except TimeoutError:
             return TIMEOUT
 
+    def sets_aside(self, message: Any) -> bool:
+        """The new owner's call for a reminder waits outside the mailbox, or the process would seem to lag behind."""
+        call = call_in(message)
+        if call is None or call.name != REMIND or not self._is_spared():
+            return False
+        self.set_aside.append(message)
+        return True
+
     def _takes(self, message: Any, slow_names: set[str]) -> bool:
-        if self._is_concurrent_cast(message) or self._is_concurrent_reminder(message):
+        if self._is_spared():
+            return True
+        call = call_in(message)
+        is_reminder = call is not None and call.name == REMIND
+        if is_reminder and self._overdue is not None:  # It would put off the cut again.
+            return False
+        if self._is_concurrent_cast(message) or (is_reminder and self._host.concurrent_reminders):
             has_caller = any(ref != CASTS and name != REMIND for ref, name in self._awaited.items())
             return self._step is _Step.ALL_CALLS and has_caller
         if self._step is _Step.ALL_CALLS:
             return True
-        call = call_in(message)
         if call is None or call.name in (REMIND, PROBE):
             return True
         if call.is_stream:
@@ -157,10 +185,6 @@ class Drain:
         method = methods_of(type(self._entity.server)).get(name_in(message[2]))
         return method is not None and method.concurrent
 
-    def _is_concurrent_reminder(self, message: Any) -> bool:
-        call = call_in(message) if self._host.concurrent_reminders else None
-        return call is not None and call.name == REMIND
-
     def _advance(self) -> bool:
         """Record which calls have ended. Return whether the process must check its mailbox again."""
         still_open = self._entity.open_calls()
@@ -168,20 +192,42 @@ class Drain:
         self._awaited = {ref: name for ref, name in still_open.items() if ref in self._awaited}
         if not self._awaited:
             self._awaited = still_open
-            self._step = _Step.OTHER_NAMES if self._step is _Step.ALL_CALLS else _Step.QUICK_CALLS
+            if not self._is_spared():
+                self._step = _Step.OTHER_NAMES if self._step is _Step.ALL_CALLS else _Step.QUICK_CALLS
         return not self._awaited or (self._step is _Step.OTHER_NAMES and before != set(self._awaited.values()))
 
     def _poll(self, is_first: bool = False) -> None:
+        is_spared = self._is_spared()
+        if self._overdue is not None and not (is_spared or self.is_cut):
+            self._timers.ensure("cut", self._time_left(self._overdue), self._time_is_up)
         if self._entity.takes_messages:
-            self._timers.start("poll", POLL_INTERVAL_S, self._poll)
+            if not is_spared:
+                self._timers.start("poll", POLL_INTERVAL_S, self._poll)
+                while self.set_aside:
+                    self._entity.process.put_signal(self.set_aside.pop(0))
             if self._advance():
                 self._entity.wake()
             if is_first:
                 self._host.tell(events.Lingers(self._entity.key))
 
+    def _time_left(self, overdue: set[bytes]) -> float:
+        """No call gets its ``drain_timeout`` twice, because the next reminder of its key waits meanwhile."""
+        open_calls = self._entity.open_calls()
+        if REMIND in open_calls.values() or overdue.isdisjoint(open_calls):
+            return self._host.drain_timeout
+        return min(LAST_REPLY_S, self._host.drain_timeout)
+
+    def _time_is_up(self) -> None:
+        if self._is_spared():
+            self._overdue = set(self._entity.open_calls()) - {CASTS}
+        else:
+            self._cut(f"its drain_timeout of {self._host.drain_timeout:g} s")
+
     def _cut(self, limit: str) -> None:
         entity = self._entity
-        self._is_cut = True
+        self.is_cut = True
+        self._may_be_spared = False
+        self._host.interrupts(entity)
         self._timers.start("kill", HANDOFF_TIMEOUT_S, self._kill)
         if entity.takes_messages and entity.process.task is not None:
             failing = sum(name != REMIND for name in entity.open_calls().values())  # A reminder runs again.

@@ -20,6 +20,7 @@ from barrel_p2p.entities.hosting.health import Health
 from barrel_p2p.entities.hosting.idle import IdleChecks
 from barrel_p2p.entities.hosting.machine import Host
 from barrel_p2p.entities.hosting.notices import ReminderNotices
+from barrel_p2p.entities.hosting.pause import ReminderPause
 from barrel_p2p.entities.hosting.process import BUSY, FAILED, EntityLoop, is_for_successor
 from barrel_p2p.entities.hosting.timers import OwnTimers, PendingTimers
 from barrel_p2p.entities.hosts.probes import StoreProbe
@@ -127,6 +128,7 @@ class HostDriver(Driver):
         self.reminders = OwnReminders(
             states, self.migration, self.health, self.holds, slots, self.alarms, self._has_queued
         )
+        self.pause = ReminderPause(context, self.drain_timeout, self._entities, self.reminders, self.alarms, self.tell)
         states.due_changed = self.alarms.written
         states.layout.on_records.append(self.alarms.search)
         if may_remind(make) or has_atomic_methods(make):
@@ -147,6 +149,7 @@ class HostDriver(Driver):
         self.stop()
         self.health.stop()
         self._idle_checks.close()
+        self.pause.close()
         self._pongs.close()
         self.notices.close()
         self._waits.stop()
@@ -168,6 +171,8 @@ class HostDriver(Driver):
         if self.machine.views.active is not self._active:
             self._active = self.machine.views.active
             self._router.tell(Moved())
+            if self.context.name not in self._active:
+                self.reminders.review_drains()
 
     def _perform(self, action: events.Action) -> None:
         match action:
@@ -331,32 +336,10 @@ class HostDriver(Driver):
         log.info("%s is restarted by an operator", entity.activity, extra=entity.activity.fields())
         self.tell(events.Restart(key))
         if entity.drain is not None:
-            entity.drain.cut_after(min(RESTART_DRAIN_S, self.drain_timeout))
+            seconds = min(RESTART_DRAIN_S, self.drain_timeout)
+            entity.drain.cut_after(seconds, f"{seconds:g} s")
         await wait_until(lambda: not self.is_running(entity), self._entity_ended)
         return True
-
-    def pause_reminders(self) -> None:
-        """Begin no more reminders until ``resume_reminders``. The running ones have their ``drain_timeout``."""
-        if not self.reminders.is_paused:
-            self.reminders.is_paused = True
-            self.alarms.pause()
-            self._timers.start("interrupt", self.drain_timeout, self._interrupt_reminders)
-
-    def resume_reminders(self) -> None:
-        if self.reminders.is_paused:
-            self.reminders.is_paused = False
-            self.alarms.resume()
-            self._timers.cancel("interrupt")
-
-    def _interrupt_reminders(self) -> None:
-        """Their processes end as for a move, so the runs count as no attempts."""
-        for running in self.reminders.running():
-            entity = self._entities.get(running.key.id)
-            if entity is running:
-                self.reminders.mark_interrupted(running)
-                self.tell(events.Restart(running.key))
-            if entity is running and entity.drain is not None:
-                entity.drain.cut_now(f"a backup or a restore has waited {self.drain_timeout:g} s for its reminder")
 
     def has_process(self, key: Key) -> bool:
         return key.id in self._entities
@@ -437,6 +420,13 @@ class HostDriver(Driver):
     def may_serve(self) -> bool:
         return self.context.now() < self.machine.views.serves_until
 
+    def spares(self, entity: EntityLoop) -> bool:
+        """Whether a process runs a reminder on a host that neither stops nor is cordoned."""
+        return self.reminders.is_running(entity) and self.context.name in self.machine.views.active
+
+    def interrupts(self, entity: EntityLoop) -> None:
+        self.pause.let_end(entity)
+
     def is_running(self, entity: EntityLoop) -> bool:
         return self._entities.get(entity.key.id) is entity
 
@@ -454,6 +444,7 @@ class HostDriver(Driver):
 async def leave(context: ServiceContext, hosts: Mapping[str, HostDriver]) -> None:
     """End the processes of all kinds, and give their keys, timers and states to other hosts."""
     for host in hosts.values():
+        host.pause.let_all_end()
         host.tell(events.Leave())
     await _wait_until_left(context, list(hosts.values()))
     late = {kind: host for kind, host in hosts.items() if not host.left.done()}

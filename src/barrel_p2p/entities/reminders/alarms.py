@@ -256,6 +256,8 @@ class Alarms:
             self._failures = {row: names for row, names in self._failures.items() if self._is_ours(row)}
             self._queue.keep_only(self._may_start)
             self._woken.keep_only(self._may_start)
+            for row in [row for row in self._with_slot if not self._may_start(row)]:
+                self._release_slot(row)
             self._is_first_search = True
             self._searching = start_task(self._search_regularly(), self._context.runtime.loop, context=Context())
 
@@ -464,7 +466,9 @@ class Alarms:
             if due_ms > context.calendar.wall_ms() or is_outranked or not has_slot:
                 later.append(due_ms)
                 continue
-            if not has_called:
+            if not self._may_start(row) or self._views.holder(key) is not None:
+                self._release_slot(row)  # The key moves, and its run takes a slot on whichever host it begins.
+            elif not has_called:
                 self._woken.put_all(row, waiting)
             has_called = True
             began = context.now()

@@ -79,6 +79,7 @@ class Reminded(EntityProcess, Protocol):
     def is_leaving(self) -> bool: ...
     def run_reminder(self, call: Call, work: Callable[[], Awaitable[Any]]) -> Awaitable[Any]: ...
     def call_reminder(self, *arguments: Any) -> Awaitable[Any]: ...
+    def review_drain(self) -> None: ...
 
 
 class _Attempt(Struct):
@@ -120,8 +121,8 @@ class OwnReminders:
         # These reminders of ``init`` wait for a due one of their name, each with its seconds and payload.
         self._postponed: dict[EntityProcess, dict[str, tuple[float, bytes]]] = {}
         self._attempts = Attempts(states.context)
-        self._running: dict[EntityProcess, _Attempt] = {}
-        self._beginning: dict[EntityProcess, None] = {}  # These may get into ``_running``, even during a pause.
+        self._running: dict[Reminded, _Attempt] = {}
+        self._beginning: dict[Reminded, None] = {}  # These may get into ``_running``, even during a pause.
         self.is_paused = False
         self._failed: dict[EntityProcess, Run] = {}  # until ``settle``
 
@@ -205,8 +206,17 @@ class OwnReminders:
         finally:
             del self._beginning[entity]
             self._slots.release(row)
+            entity.review_drain()
 
-    def running(self) -> list[EntityProcess]:
+    def review_drains(self) -> None:
+        """The host no longer stays, so running reminders don't spare their processes."""
+        for entity in self.running():
+            entity.review_drain()
+
+    def is_running(self, entity: Reminded) -> bool:
+        return entity in self._running or entity in self._beginning
+
+    def running(self) -> list[Reminded]:
         """The processes whose reminders run, or are about to."""
         return list({**self._beginning, **self._running})
 
@@ -277,6 +287,7 @@ class OwnReminders:
         finally:
             del self._running[entity]
             self._slots.release(row)
+            entity.review_drain()
         self._health.reminder_ended(entity.key, name)
         return Stop(result.reason, DONE) if isinstance(result, Stop) else DONE
 
@@ -308,7 +319,7 @@ class OwnReminders:
         if not attempt.is_interrupted:
             self._attempts.failed(entity.key, attempt.name, attempt.reminder)
 
-    def mark_interrupted(self, entity: EntityProcess) -> None:
+    def mark_interrupted(self, entity: Reminded) -> None:
         """The running reminder fails because its host stops or interrupts it, which counts as no attempt."""
         if entity in self._running:
             self._running[entity].is_interrupted = True

@@ -1,8 +1,8 @@
 """The steps of ``barrel backup`` and ``barrel restore``.
 
 Entities go on saving during a backup, so its keys are of different moments. They still agree, because only a reminder
-carries an outbox from one key to another, and no reminder runs. The step of an outbox that has failed or was
-interrupted is in the backup together with its held reply, so it takes effect once after a restore.
+carries an outbox from one key to another, and no reminder gets any further (see ``hosting/pause.py``). The step of an
+outbox that has failed or still runs is in the backup with its held reply, so it takes effect once after a restore.
 """
 
 from __future__ import annotations

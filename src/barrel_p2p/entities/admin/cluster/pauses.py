@@ -86,9 +86,11 @@ class Pauses(PeerListener):
         runner.pause()
         for host in new_hosts:
             has_begun |= host.health.has_run_reminders or bool(host.reminders.running())
-            host.pause_reminders()
+            host.pause.begin(is_restore=pause.is_restore)
             pause.kinds.add(host.kind)
-        running = runner.count_running() + sum(len(host.reminders.running()) for host in hosts)
+        if any(host.pause.is_broken for host in hosts):
+            raise Refused(f"{self._context.name} has had to end an entity whose reminder was running")
+        running = runner.count_running() + sum(host.pause.count_awaited() for host in hosts)
         return wire.Result(count=running, found=has_begun, names=tuple(sorted(pause.runners)))
 
     def _begin(self, requester: Atom, request: wire.Pause) -> _Pause:
@@ -123,7 +125,7 @@ class Pauses(PeerListener):
         if not self._pauses:
             self._reminders.runner.resume()
             for host in self._hosts.values():
-                host.resume_reminders()
+                host.pause.end()
 
     def _services_changed(self, changes: Sequence[ServiceChange]) -> None:
         for pause in self._pauses.values():

@@ -44,7 +44,7 @@ class Pause:
 
     @asynccontextmanager
     async def held(self, waiting: Callable[[int], None]) -> AsyncIterator[None]:
-        """Enter when no reminder runs any more. ``waiting`` gets the number of those that still do."""
+        """Enter when each reminder has ended or is frozen. ``waiting`` gets the number of the others."""
         try:
             await together(map(self._begin, self._nodes))
             delay = 0.0
