@@ -248,6 +248,24 @@ async def test_many_runs_in_a_row_are_logged_once_for_each_outage(world, seconds
         assert len(logged(world, "makes up each run", logging.WARNING)) == outages * warnings
 
 
+@pytest.mark.parametrize(("outage_s", "extra_calls"), [(40, 4), (200, 1), (30 * HOUR, 1)])
+@story
+async def test_one_call_without_the_time_stands_for_all_runs_that_are_over_a_minute_late(world, outage_s, extra_calls):
+    calls = []
+    host = await world.start("alone", lambda node: node.reminders.every("mail", lambda: calls.append(1), seconds=10))
+    await asyncio.sleep(20)
+    await world.until(lambda: 1000 < host.wall_ms() % 10_000 < 2000)
+    await host.stop()
+    host.jump_clock(outage_s)
+    calls.clear()
+    await host.start()
+    await asyncio.sleep(7)
+    assert len(calls) == extra_calls
+    await asyncio.sleep(30)
+    assert len(calls) == extra_calls + 3
+    assert not logged(world, "schedule", logging.WARNING)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("is_alone", [True, False])
 @story

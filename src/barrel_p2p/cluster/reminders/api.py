@@ -59,8 +59,8 @@ class Reminders:
             node.reminders.every("report", write_report, cron="0 3 * * *", timezone="Europe/Berlin")
 
         Runs don't overlap. A run that raises an exception is logged, and retried with backoff. Missed runs are made up
-        in order, except those that are more than an hour late when a later one is due. A changed schedule counts
-        from the change.
+        in order, except those that are more than an hour late when a later one is due. If the function takes no
+        time and is over a minute late, one call stands for all due runs. A changed schedule counts from the change.
 
         Args:
             name: Identifies the schedule in the cluster.
@@ -77,9 +77,8 @@ class Reminders:
         _check_name("name of a schedule", name)
         times = timetable(cron, seconds, timezone, self._context.calendar.wall_ms())
         count = _count_arguments(function, (0, 1), "the time of the run, or nothing")
-        run: Callable[..., Any] = function
         service, progress = self._service, self._service.runner.progress
-        service.add(Schedule(service.copy, progress, name, run if count else lambda _: run(), times))
+        service.add(Schedule(service.copy, progress, name, function, times, takes_time=bool(count)))
 
     def handle(self, kind: str, function: Callable[[Any, Any], Any]) -> None:
         """Call ``await function(key, payload)`` for the reminders whose key is a tuple ``(kind, ...)``.

@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Hashable
-from datetime import datetime
 from functools import partial
 from typing import Any, Final
 
@@ -26,7 +25,7 @@ log = logging.getLogger("barrel_p2p.reminders")
 
 PARK_MS: Final = 2000  # after a write and before its time; parking must not overwrite a ``cancel`` that follows at once
 FIRST_RUNS_MS: Final = 60_000  # a new schedule makes up the runs for which its node was still joining
-OUTAGE_MS: Final = 60_000  # Runs that are later than this get a warning. A failover or a start takes less.
+OUTAGE_MS: Final = 60_000  # Later runs are merged, or get a warning. A failover or a start takes less.
 SLOW_PERIODS: Final = 2  # after which a run gets a warning
 MIN_SLOW_S: Final = 10.0  # shorter delays are soon made up
 
@@ -106,16 +105,26 @@ class Schedule(Work):
     """Calls ``function(time)`` for each run of a timetable. All its entries share one job.
 
     Nodes have different timetables during a rolling update. The owner's timetable holds, and only the owner writes.
+
+    A function that doesn't take the time can't tell its runs apart. So after an outage, one call stands for all.
     """
 
     def __init__(
-        self, copy: Copy, progress: Progress, name: str, function: Callable[[datetime], Any], times: Timetable
+        self,
+        copy: Copy,
+        progress: Progress,
+        name: str,
+        function: Callable[..., Any],
+        times: Timetable,
+        *,
+        takes_time: bool,
     ) -> None:
         super().__init__(copy, SCHEDULE + name)
         self.times = times
         self._progress = progress
         self._name = name
         self._function = function
+        self._takes_time = takes_time
         self._since_ms = self._context.calendar.wall_ms()
         self._owned_ms: int | None = None  # since when this node is the owner
         self._is_behind = False  # from the warning of an outage until a run is the only one that is due
@@ -164,17 +173,31 @@ class Schedule(Work):
             self._copy.remove_fired(spans[1].entry)
             return None
         time = self.times.local(run)
-        if run != first:
-            text = "the schedule %r skips its runs from %s until before %s, because they are more than an hour late"
-            log.warning(text, self._name, self.times.local(first), time)
-        self._warn_of_backlog(run, wall_ms)
+        if self._takes_time:
+            self._warn_of_backlog(first, run, wall_ms)
+        elif wall_ms - first > OUTAGE_MS:
+            until_ms = min(wall_ms, spans[1].since_ms) if len(spans) > 1 else wall_ms
+            done_ms = max(done_ms, self._merge(first, until_ms))
         title = f"the run of {time} of the schedule {self._name!r}"
         slow_s = max(SLOW_PERIODS * (self.times.after(run) - run) / 1000, MIN_SLOW_S)
         returned = partial(self._record, since_ms, max(run, done_ms))
-        return Call(title, run, partial(self._function, time), returned, slow_s)
+        function = partial(self._function, time) if self._takes_time else self._function
+        return Call(title, run, function, returned, slow_s)
 
-    def _warn_of_backlog(self, run: int, wall_ms: int) -> None:
+    def _merge(self, first: int, until_ms: int) -> int:
+        """Return the last run that the next call stands for."""
+        last = self.times.last_run(first, until_ms)
+        if last is None:
+            return first
+        text = "the schedule %r is over a minute late, so one call stands for its runs from %s to %s"
+        log.info(text, self._name, self.times.local(first), self.times.local(last))
+        return last
+
+    def _warn_of_backlog(self, first: int, run: int, wall_ms: int) -> None:
         """Many runs in a row surprise a user who has only started a program again."""
+        if run != first:
+            text = "the schedule %r skips its runs from %s until before %s, because they are more than an hour late"
+            log.warning(text, self._name, self.times.local(first), self.times.local(run))
         if self.times.after(run) > wall_ms:
             self._is_behind = False
         elif wall_ms - run > OUTAGE_MS and not self._is_behind:
