@@ -14,8 +14,7 @@ from barrel_p2p.node.config import load
 
 BATCHES = {"low": Batch, "high": UrgentBatch}
 node = client(**load())
-app = FastAPI(lifespan=node.lifespan())
-app.add_exception_handler(Refused, lambda _, error: JSONResponse(error.reason, 429))
+app = FastAPI(lifespan=node.lifespan(), exception_handlers={Refused: lambda _, error: JSONResponse(error.reason, 429)})
 app.add_exception_handler(CallError, lambda _, error: JSONResponse("try again later", 503))
 
 
@@ -35,9 +34,8 @@ async def log_in(tenant: str, user: str):  # Check the user's password here.
 
 async def logged_in(session: str) -> tuple[str, str]:
     sessions = await node.maps.aopen("sessions")
-    with suppress(TimeoutError):
-        async with asyncio.timeout(1):  # A new session may still be on its way from another front end.
-            return await anext(user async for user in sessions.watch(session) if user)
+    with suppress(TimeoutError):  # A new session may still be on its way from another front end.
+        return await asyncio.wait_for(anext(user async for user in sessions.watch(session) if user), 1)
     raise HTTPException(401)
 
 

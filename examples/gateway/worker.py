@@ -3,6 +3,7 @@
 import asyncio
 import os
 import random
+import time
 from contextlib import aclosing
 
 from barrel_p2p import Entity, GenServer, Node, Pid, Refused, attempt, method, monitor, via
@@ -11,17 +12,18 @@ from barrel_p2p import Entity, GenServer, Node, Pid, Refused, attempt, method, m
 class Tenant(Entity):
     kind = "tenant"
 
-    async def init(self, key: str, state: tuple[int, list[Pid]] | None = None) -> None:
-        self.used, self.holders = state or (0, [])
+    async def init(self, key: str, state: tuple[int, list[Pid], float] | None = None) -> None:
+        self.used, self.holders, self.deadline = state or (0, [], 0.0)
         for holder in self.holders:  # Monitors don't move with an entity.
             monitor(holder)
 
     @method
     async def admit(self, holder: Pid, per_minute: int, at_once: int) -> None:
+        if time.time() >= self.deadline:  # The reminder may be late.
+            self.used, self.deadline = 0, time.time() + 60
+            await self.remind_after("window", 60)
         if self.used >= per_minute or len(self.holders) >= at_once:
             raise Refused("rate limit" if self.used >= per_minute else "too many at once")
-        if self.used == 0:
-            await self.remind_after("window", 60)
         monitor(holder)
         await self.keep(self.used + 1, [*self.holders, holder])
 
@@ -29,11 +31,11 @@ class Tenant(Entity):
         await self.keep(self.used, [holder for holder in self.holders if holder != down[3]])
 
     async def handle_reminder(self, name: str) -> None:
-        await self.keep(0, self.holders)
+        self.deadline = 0.0
 
     async def keep(self, used: int, holders: list[Pid]) -> None:
         self.used, self.holders = used, holders
-        await self.save((used, holders))
+        await self.save((used, holders, self.deadline))
 
 
 async def run_model(tenant: str, prompt: str):

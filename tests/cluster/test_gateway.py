@@ -22,6 +22,7 @@ from fastapi import HTTPException
 
 from barrel_p2p import CallError, GenServer, Node, Refused, method, self_pid, spawn, via
 from barrel_p2p.testing import LocalCluster
+from barrel_p2p.testing.world import World
 from harness.cli.shell import BARREL
 from harness.net.switch import Switch
 from harness.os_process import Command
@@ -338,6 +339,21 @@ async def test_the_window_of_the_rate_limit_ends_after_a_minute() -> None:
             with pytest.raises(Refused, match="rate limit"):
                 await tenant.ref("acme").admit(self_pid(), per_minute=1, at_once=9)
             await cluster.advance(60)
+
+
+@pytest.mark.slow
+@story
+async def test_the_window_of_the_rate_limit_ends_during_an_outage(world: World) -> None:
+    tenant = runpy.run_path(str(EXAMPLE / "worker.py"))["Tenant"]
+    host = await world.start("worker", lambda node: node.entities.register(tenant))
+    for _ in range(2):
+        await host.run(lambda: tenant.ref("acme").admit(self_pid(), per_minute=1, at_once=9))
+        await host.restart()
+        with pytest.raises(Refused, match="rate limit"):
+            await host.run(lambda: tenant.ref("acme").admit(self_pid(), per_minute=1, at_once=9))
+        await host.stop()
+        await asyncio.sleep(600)
+        await host.start()
 
 
 async def run_worker(node: Node, monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:

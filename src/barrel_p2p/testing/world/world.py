@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
+import time
 from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from contextvars import Context
 from random import Random
@@ -94,13 +95,29 @@ class World:
     def running(self) -> Iterator[VirtualLoop]:
         """Yield the loop of the story to a caller that runs ``clock`` by itself. The clock raises WorldFailed."""
         outer, hooks = asyncio._get_running_loop(), sys.get_asyncgen_hooks()
-        with self._log.collecting():
+        with self._log.collecting(), self._with_wall_clocks():
             try:
                 yield self._new_loop("the story")
             finally:
                 self._end()
                 asyncio._set_running_loop(outer)
                 sys.set_asyncgen_hooks(*hooks)
+
+    @contextmanager
+    def _with_wall_clocks(self) -> Iterator[None]:
+        """Let ``time.time()`` show a program the clock of its host, so that a deadline that it has stored passes."""
+        real_time = time.time
+
+        def host_time() -> float:
+            loop = asyncio._get_running_loop()
+            host = self.hosts.get(loop.name) if isinstance(loop, VirtualLoop) else None
+            return real_time() if host is None else host.wall_ms() / 1000
+
+        time.time = host_time
+        try:
+            yield
+        finally:
+            time.time = real_time
 
     def _end(self) -> None:
         for loop in self._loops:
