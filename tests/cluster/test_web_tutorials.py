@@ -235,6 +235,10 @@ def test_the_chat_leaves_a_reader_in_place_and_says_that_its_room_is_unavailable
         ann.locator("#lines").evaluate("(list) => list.scrollTo(0, list.scrollHeight)")
         say("the latest")
         expect(ann.get_by_text("the latest")).to_be_in_viewport()
+        ann.get_by_text("more news").select_text()
+        say("one more")
+        expect(ann.get_by_text("one more")).to_be_in_viewport()
+        assert ann.evaluate("String(getSelection())") == "ben: more news"
 
         programs.kill("one")
         say("anybody?")

@@ -18,7 +18,7 @@ from msgspec import Struct, field
 
 from barrel_p2p.errors import BarrelError, CallTimeout, NotConnected, RemoteError
 from barrel_p2p.node.node import Node
-from barrel_p2p.observe.findings import MAX_METERS, MAX_PROBLEMS
+from barrel_p2p.observe.findings import MAX_METERS, MAX_PROBLEMS, MAX_WHOLE_META
 from barrel_p2p.observe.observer import (
     DIRECTORY,
     HOP_SECONDS,
@@ -97,7 +97,9 @@ class Cluster(Struct):
 
     def add_directory(self, directory: Snapshot) -> None:
         self.services = directory["services"]
-        self.metadata = directory.get("metadata", [])
+        self.metadata = directory["metadata"]
+        if whole := directory.get("whole_metadata"):
+            self.metadata = [(name, node, text) for (name, node, _), text in zip(self.metadata, whole, strict=False)]
         self.members = directory["members"]
 
     def describe_unseen(self) -> list[str]:
@@ -169,6 +171,10 @@ def _is_name(value: Any) -> bool:
     return isinstance(value, Atom) and is_node_name(value)
 
 
+def _is_meta(value: Any) -> bool:
+    return isinstance(value, _TEXT) and len(value) <= MAX_WHOLE_META
+
+
 def _are_counts(value: Any) -> bool:
     return isinstance(value, dict) and len(value) <= MAX_PEERS and all(_fits(one, (Atom, int)) for one in value.items())
 
@@ -190,15 +196,16 @@ _PEER: Final = {
 }  # fmt: skip
 _PROBLEM: Final = {
     "what": _TEXT, "detail": _TEXT, "kind": _TEXT, "subject": _TEXT, "method": _TEXT, "age": _NUMBER | None,
-    "quiet": _NUMBER, "count": int,
+    "quiet": _NUMBER, "count": int, "has_ended": _Optional(bool),
 }  # fmt: skip
 _WORK: Final = {
     "kind": Atom, "calls": int, "errors": int, "seconds": _NUMBER, "buckets": _ListOf(int, MAX_BUCKETS),
-    "rejected": int, "busiest": _ListOf((_TEXT, _NUMBER), MAX_KEYS), "reminders": _Optional((int, int, _NUMBER)),
+    "rejected": int, "busiest": _ListOf((_TEXT, _NUMBER), MAX_KEYS), "reminders": (int, int, _NUMBER),
 }  # fmt: skip
 _INSTANCE: Final = {
     "name": _TEXT, "calls": int, "errors": int, "rejected": int, "seconds": _NUMBER,
-    "buckets": _ListOf(int, MAX_BUCKETS), "mailbox": int, "busy_seconds": _NUMBER, "meta": _Optional(_TEXT),
+    "buckets": _ListOf(int, MAX_BUCKETS), "mailbox": int, "busy_seconds": _NUMBER, "meta": _TEXT,
+    "whole_meta": _Optional(_is_meta),
 }  # fmt: skip
 _SNAPSHOT: Final = {
     "node": Atom, "version": _TEXT, "carrier": Atom, "seconds": _NUMBER, "up": _NUMBER, "processes": int,
@@ -206,13 +213,14 @@ _SNAPSHOT: Final = {
     "active": _NAMES, "passive": _NAMES, "eager": _NAMES, "lazy": _NAMES, "peers": _ListOf(_PEER),
     "top": _ListOf(_PROCESS), "replicas": _are_counts, "entities": _are_counts, "kinds": _ListOf(_KIND, MAX_KINDS),
     "work": _ListOf(_WORK, MAX_KINDS), "problems": _ListOf(_PROBLEM, MAX_PROBLEMS),
-    "schedules": _ListOf(_is_schedule), "services": _ListOf(_INSTANCE, MAX_METERS), "long_dead": _Optional(_NAMES),
+    "schedules": _ListOf(_is_schedule), "services": _ListOf(_INSTANCE, MAX_METERS), "long_dead": _NAMES,
 }  # fmt: skip
 _DIRECTORY: Final = {
     "members": int,
     "service_count": int,
     "services": _ListOf((str, int, _NAMES)),
-    "metadata": _Optional(_ListOf((_TEXT, _is_name, _TEXT), MAX_METADATA)),
+    "metadata": _ListOf((_TEXT, _is_name, _TEXT), MAX_METADATA),
+    "whole_metadata": _Optional(_ListOf(_is_meta, MAX_METADATA)),
     "events": _ListOf((_NUMBER, Atom, _is_name, str, str)),
 }
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from heapq import nlargest
+from itertools import islice
+from math import inf
 from operator import itemgetter
 from typing import Any, Final
 
@@ -33,10 +35,13 @@ from barrel_p2p.term.types import Atom
 
 MAX_PROBLEMS: Final = 40  # in a snapshot, which must fit into the smallest ``max_message``
 MAX_METERS: Final = 50  # services in a snapshot: those with the most calls
-MAX_META: Final = 255  # characters of an instance's metadata. A crawl accepts no longer text.
+MAX_META: Final = 255  # characters of an instance's metadata. An observer of 0.14.0 accepts no more.
+MAX_ITEMS: Final = 40  # of metadata. Each is cut by itself, so that a long one hides no other.
+MAX_ITEM: Final = 200  # characters of the key or the value of an item, if few items share ``ITEMS_ROOM``
+ITEMS_ROOM: Final = 2_000  # characters of all keys, and of all values
+MAX_WHOLE_META: Final = 2 * ITEMS_ROOM + 4 * MAX_ITEMS + 40  # with the separators, and the number of further items
 MAX_KEY: Final = 80  # characters
 MAX_DETAIL: Final = 200
-OVER: Final = "no longer retried: "  # It has succeeded since, or has given up.
 
 #: The most urgent first.
 URGENCY: Final = (
@@ -56,6 +61,7 @@ class Finding(Struct, frozen=True):
         age: Seconds since the problem began, if that is known.
         quiet: Seconds since it has last occurred.
         count: How often it has occurred, or 0 for a lasting condition.
+        has_ended: The reminder has returned since. It has succeeded, or has given up.
     """
 
     what: str
@@ -67,6 +73,7 @@ class Finding(Struct, frozen=True):
     age: float | None = None
     quiet: float = 0.0
     count: int = 0
+    has_ended: bool = False
 
 
 def ranked(findings: Iterable[Finding]) -> list[Finding]:
@@ -80,9 +87,11 @@ def ranked(findings: Iterable[Finding]) -> list[Finding]:
     return [finding for _, finding in sorted(ranks, key=lambda rank: rank[0])]
 
 
-def _within_its_sort(finding: Finding) -> tuple[bool, bool, int, float]:
-    """What repeats or lasts comes first. Only the magnitude of a count matters, so that rows seldom swap."""
-    return finding.count == 1, finding.quiet > 60, -finding.count.bit_length(), -(finding.age or 0.0)
+def _within_its_sort(finding: Finding) -> tuple[float, ...]:
+    """What repeats or lasts comes first. Only the magnitude of a growing count matters, so that rows seldom swap."""
+    is_past = finding.quiet > 60 and finding.what != "reminder fails"  # That may be in its backoff, or have given up.
+    final_count = finding.count if finding.has_ended else inf
+    return finding.count == 1, is_past, -finding.count.bit_length(), -final_count, -(finding.age or 0.0)
 
 
 def problems_of(node: Node, metrics: Mapping[str, Metric]) -> list[dict[Atom, Any]]:
@@ -162,8 +171,7 @@ def _of_entities(node: Node) -> Iterator[Finding]:
         for each in host.health.problems():
             count = 0 if each.what == "stuck" else each.count
             key, age, quiet = _key_text(each.key.term), now - each.since, now - each.last
-            detail = OVER + each.detail if each.is_over else each.detail
-            yield Finding(each.what, name, detail, kind, key, each.method, age, quiet, count)
+            yield Finding(each.what, name, each.detail, kind, key, each.method, age, quiet, count, each.is_over)
 
 
 def _of_reminders(node: Node) -> Iterator[Finding]:
@@ -173,8 +181,8 @@ def _of_reminders(node: Node) -> Iterator[Finding]:
         what = "schedule fails" if is_schedule else "reminder fails"
         subject = each.kind.removeprefix(SCHEDULE) if is_schedule else each.title.removeprefix("the reminder ")
         subject = cut_name(readable(subject), MAX_KEY)
-        detail = OVER + each.detail if each.is_over else each.detail
-        yield Finding(what, name, detail, "", subject, "", now - each.since, now - each.last, each.count)
+        age, quiet = now - each.since, now - each.last
+        yield Finding(what, name, each.detail, "", subject, "", age, quiet, each.count, each.is_over)
 
 
 async def work_of(node: Node, metrics: Mapping[str, Metric], kinds: list[str], pace: Pace) -> list[dict[Atom, Any]]:
@@ -237,6 +245,7 @@ def services_of(node: Node) -> list[dict[Atom, Any]]:
                 Atom("buckets"): list(meter.durations.counts),
                 Atom("mailbox"): process.queued,
                 Atom("meta"): meta_text(service.meta),
+                Atom("whole_meta"): whole_meta_text(service.meta),
             }
         )
     return nlargest(MAX_METERS, instances, key=itemgetter(Atom("calls")))
@@ -245,3 +254,13 @@ def services_of(node: Node) -> list[dict[Atom, Any]]:
 def meta_text(meta: Mapping[Any, Any]) -> str:
     """Atoms keep their form, because ``where`` tells them from texts."""
     return shown(meta, MAX_META) if meta else ""
+
+
+def whole_meta_text(meta: Mapping[Any, Any]) -> str:
+    if not meta:
+        return ""
+    limit = min(ITEMS_ROOM // min(len(meta), MAX_ITEMS), MAX_ITEM)
+    items = [f"{shown(key, limit)}: {shown(value, limit)}" for key, value in islice(meta.items(), MAX_ITEMS)]
+    if len(meta) > MAX_ITEMS:
+        items.append(f"and {len(meta) - MAX_ITEMS:,} more")
+    return f"{{{', '.join(items)}}}"

@@ -23,11 +23,12 @@ LONG: Final = 1_000  # messages in a mailbox that do
 QUIET_S: Final = 10.0  # The age from which a problem is shown with the time of its last occurrence.
 BACKLOG_S: Final = 300.0  # The wait of a due reminder that is a problem. A failover or a burst takes less.
 POINTS: Final = 60  # of a plot: two minutes
+ENDED: Final = "ended after "  # The detail of a reminder that has returned begins so.
 BUSIEST: Final = 5  # keys of the cluster
 
 PROBLEMS: Final = ("PROBLEM", "WHERE", "METHOD", "NODE", "AGE", "TIMES", "DETAIL")
 KINDS: Final = ("ENTITIES", "RUNNING", "CALLS/S", "ERRORS/S", "REJECTED/S", "MEAN MS", "P99 MS", "CALLS OVER TIME")
-REMINDERS: Final = ("REMINDERS OF", "RUNNING", "DUE", "OLDEST", "DUE OVER TIME")
+REMINDERS: Final = ("REMINDERS OF", "RUNNING", "DUE", "LONGEST WAIT", "DUE OVER TIME")
 KEYS: Final = ("BUSIEST KEYS", "NODE", "MSG/S")
 
 _LOST_NODES: Final = ("silent", "dead", "failed")  # Their subject is a node.
@@ -94,7 +95,7 @@ def _of_hosts(now: Cluster) -> Iterator[Finding]:
     for kind, host, _, status in tables.hosts(now):
         if status in _HOSTS:
             kinds.setdefault((host, status), []).append(kind)
-    long_dead = {host for snapshot in now.seen.values() for host in snapshot.get("long_dead", ())}
+    long_dead = {host for snapshot in now.seen.values() for host in snapshot["long_dead"]}
     for (host, status), some in kinds.items():
         what, detail = _HOSTS[status]
         if what == "missing" and host in long_dead:
@@ -117,7 +118,10 @@ def _of_nodes(now: Cluster) -> Iterator[Finding]:
     for name, snapshot in now.seen.items():
         for told in snapshot["problems"]:
             texts = {field: safe_text(told[field]) for field in ("what", "detail", "kind", "subject", "method")}
-            yield Finding(node=name, age=told["age"], quiet=told["quiet"], count=told["count"], **texts)
+            ended = told.get("has_ended", False)
+            yield Finding(
+                node=name, age=told["age"], quiet=told["quiet"], count=told["count"], has_ended=ended, **texts
+            )
         if snapshot["lag_ms"] >= LATE_MS:
             yield Finding("slow loop", name, f"its event loop is {snapshot['lag_ms']:,.0f} ms late")
         full = [(process["name"], process["mailbox"]) for process in snapshot["top"] if process["mailbox"] >= LONG]
@@ -218,7 +222,8 @@ def _row(finding: Finding) -> Row:
     last = f" (last {time_text(finding.quiet)} ago)" if finding.quiet >= QUIET_S else ""
     # A loss is about another node than its reporter, or about none.
     node = finding.subject if finding.what in _LOST_NODES else "" if finding.what == "vanished" else finding.node
-    return finding.what, where, finding.method, node, age, str(finding.count or ""), finding.detail + last
+    ended = f"{ENDED}{finding.count:,} failures: " if finding.has_ended else ""
+    return finding.what, where, finding.method, node, age, str(finding.count or ""), ended + finding.detail + last
 
 
 # --- load -------------------------------------------------------------------------------------------------------------
@@ -264,12 +269,12 @@ def follow(trends: Trends, now: Cluster, before: Cluster) -> Trends:
 
 
 def backlogs(now: Cluster) -> dict[str, ReminderQueue]:
-    """Those of all hosts together. A host of 0.13.0 reports none."""
+    """Those of all hosts together."""
     found: dict[str, ReminderQueue] = {}
     for name, snapshot in now.seen.items():
         for work in snapshot["work"]:
             kind = safe_text(work["kind"])
-            running, due, oldest_s = (max(0, each) for each in work.get("reminders", (0, 0, 0.0)))
+            running, due, oldest_s = (max(0, each) for each in work["reminders"])
             others = found.get(kind, ReminderQueue())
             oldest_s, node = max((oldest_s, name), (others.oldest_s, others.node))
             found[kind] = ReminderQueue(others.running + running, others.due + due, oldest_s, node)

@@ -18,6 +18,7 @@ from typing import Any, Final
 from barrel_p2p.cluster.reminders.runner import ScheduleInfo
 from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.distribution.channel import Channel
+from barrel_p2p.distribution.remote.exports import OBSERVER
 from barrel_p2p.entities.admin.service import StateAdmin
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.membership.service import Membership
@@ -26,7 +27,7 @@ from barrel_p2p.node.node import Node
 from barrel_p2p.node.program import PROGRAM
 from barrel_p2p.node.recent import RecentEvents
 from barrel_p2p.node.statistics import PeerStatistics
-from barrel_p2p.observe.findings import meta_text, problems_of, services_of, work_of
+from barrel_p2p.observe.findings import meta_text, problems_of, services_of, whole_meta_text, work_of
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.current import current
 from barrel_p2p.process.process import Process
@@ -42,7 +43,7 @@ from barrel_p2p.support.slices import batched
 from barrel_p2p.support.version import __version__
 from barrel_p2p.term.types import Atom
 
-MODULE: Final = Atom("barrel_p2p_observer")
+MODULE: Final = OBSERVER
 SNAPSHOT: Final = Atom("snapshot")
 DIRECTORY: Final = Atom("directory")
 # None of these bounds was measured.
@@ -119,13 +120,14 @@ class Observer:
         registry = self._node.registry
         names = registry.list()
         listed = [(name, registry.lookup(name)) for name in names[:MAX_SERVICES]]
-        labelled = (one for _, instances in listed for one in instances[:MAX_INSTANCES] if one.meta)
+        labelled = [one for _, instances in listed for one in instances[:MAX_INSTANCES] if one.meta][:MAX_METADATA]
         now = time.time()
         return _report(
             members=len(self._node._service(Membership).table.nodes()),
             service_count=len(names),
             services=[_service(name, instances) for name, instances in listed],
-            metadata=[_metadata(one) for one in islice(labelled, MAX_METADATA)],
+            metadata=[_metadata(one) for one in labelled],
+            whole_metadata=[whole_meta_text(one.meta) for one in labelled],
             events=[(now - at, *event) for at, *event in self._node._service(RecentEvents)],
         )
 

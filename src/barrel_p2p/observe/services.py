@@ -63,7 +63,7 @@ def _instances(now: Cluster, before: Cluster) -> dict[str, dict[str, _Instance]]
                 span = (seconds, increase(work, past[work["name"]]))
                 busy = max(0.0, work["busy_seconds"] - past[work["name"]]["busy_seconds"]) / seconds
             title = safe_text(work["name"])
-            meta = safe_text(work.get("meta", "")) or metas.get((title, node), "")
+            meta = safe_text(work.get("whole_meta") or metas.get((title, node)) or work["meta"])
             instances = services.setdefault(title, {})
             instances[str(node)] = _Instance(work["mailbox"], span, work["calls"], busy, meta)
     return services

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from barrel_p2p.observe.crawl import Cluster, Snapshot
+from barrel_p2p.observe.crawl import NOT_OBSERVABLE, Cluster, Snapshot
 from barrel_p2p.observe.observer import MAX_TEXT
 from barrel_p2p.support.cuts import cut_text
 from barrel_p2p.term.types import Atom
@@ -17,6 +17,8 @@ from barrel_p2p.term.types import Atom
 _ORDER: Final = {"eager": 0, "lazy": 1, "active": 2, "on demand": 3, "visitor": 4}
 #: What controls a terminal, ends a line, reorders the text around it, or can't be encoded.
 _UNSAFE: Final = re.compile("[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff\ufffe\uffff]")
+
+YOUNG_S: Final = 60.0  # A node that has started so lately may not have heard from all hosts.
 
 PEERS = ("PEER", "LINK", "RTT MS", "MSG/S OUT", "IN", "KIB/S OUT", "IN", "QUEUED", "")
 NODES = ("NODE", "UP", "PROCESSES", "MAILBOXES", "LAG MS", "VIEW", "PEERS", "MSG/S OUT", "IN")
@@ -111,16 +113,23 @@ def _state(process: Snapshot) -> str:
 
 def hosts(now: Cluster) -> list[Row]:
     """The hosts of each kind, as the nearest of them sees them. Those that are not up come first."""
-    views: dict[Atom, list[Any]] = {}
+    viewers: dict[Atom, Snapshot] = {}
+    rows: dict[Row, None] = {}
     for snapshot in now.seen.values():
         for kind, _, view in snapshot["kinds"]:
-            views.setdefault(kind, view)
-    rows = [
-        (safe_text(kind), name, "voter" if votes else "-", safe_text(status))
-        for kind, view in views.items()
-        for name, status, votes in view
-    ]
+            if viewers.setdefault(kind, snapshot) is snapshot:
+                for name, told, votes in view:
+                    status = _status_of_missing(now, snapshot, kind, name) if told == "missing" else told
+                    rows[safe_text(kind), name, "voter" if votes else "-", safe_text(status)] = None
     return sorted(rows, key=lambda row: (row[3] == "up", row))
+
+
+def _status_of_missing(now: Cluster, viewer: Snapshot, kind: Atom, name: Atom) -> str:
+    """A host that has answered in this poll isn't missing, unless it no longer hosts the kind."""
+    if name not in now.seen:
+        return "up" if now.unseen.get(name) == NOT_OBSERVABLE and viewer["up"] < YOUNG_S else "missing"
+    own_view = next((view for each, _, view in now.seen[name]["kinds"] if each == kind), ())
+    return next((status for host, status, _ in own_view if host == name and status != "missing"), "missing")
 
 
 def schedules(now: Cluster) -> list[Row]:

@@ -12,6 +12,7 @@ from typing import Any, Final
 from barrel_p2p.process.reasons import MAX_FRAMES, OURS, is_pythons, ungrouped
 from barrel_p2p.support.shown import printable, shown
 
+MAX_MESSAGE: Final = 500  # characters
 #: These awaitables have no attribute that leads to their async generator. It is the first object that they refer to.
 _GENERATOR_STEPS: Final = ("anext_awaitable", "async_generator_asend", "async_generator_athrow")
 
@@ -34,10 +35,23 @@ def error_text(error: BaseException) -> str:
         if not file.startswith(OURS) and not is_pythons(file):
             places.append((file, line, frame.f_code.co_name))
     if not places:
-        return printable(shown(error))
+        return printable(_with_message(error))
     own = [place for place in places if "site-packages" not in place[0]]
     file, line, function = (own or places)[-1]
-    return printable(f"{shown(error)} ({os.path.basename(file)}:{line} in {function})")
+    return printable(f"{_with_message(error)} ({os.path.basename(file)}:{line} in {function})")
+
+
+def _with_message(error: BaseException) -> str:
+    """The ``repr`` of some errors lacks what they say, such as the name of a missing file."""
+    text = shown(error)
+    try:
+        message = str(error)[:MAX_MESSAGE]
+    except Exception:  # A faulty ``__str__`` must not break the report.
+        return text
+    start = message[: MAX_MESSAGE // 2]  # ``text`` may be cut.
+    if isinstance(error, BaseExceptionGroup) or start in text or repr(start)[1:-1] in text:
+        return text
+    return f"{type(error).__name__}: {message}"
 
 
 def waits_for_task_group(awaited: Any) -> bool:

@@ -1,7 +1,9 @@
-"""Keeps a dict within a bound, by forgetting its oldest key."""
+"""Keeps a dict within a bound, by forgetting an old key."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from itertools import islice
 from typing import TypeVar
 
 Key = TypeVar("Key")
@@ -17,3 +19,11 @@ def put_newest(table: dict[Key, Value], key: Key, value: Value, limit: int) -> l
         removed.append(next(iter(table)))
         del table[removed[-1]]
     return removed
+
+
+def put_by_weight(table: dict[Key, Value], key: Key, value: Value, limit: int, weight: Callable[[Value], int]) -> None:
+    """Like ``put_newest``, but remove the oldest of the lightest. The newest fifth stays, to gain weight."""
+    table.pop(key, None)
+    table[key] = value
+    if len(table) > limit:
+        del table[min(islice(table, len(table) - limit // 5), key=lambda each: weight(table[each]))]

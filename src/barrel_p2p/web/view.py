@@ -65,8 +65,10 @@ def _of_poll(poll: Poll, absent: Mapping[Atom, str], selected: str | None) -> di
     name = Atom(selected[:MAX_NAME]) if selected else None
     states = {node: _state(poll, node) for node in (*now.seen, *now.unseen)} | dict.fromkeys(absent, "lost")
     problems = health.problems(now, before)
+    names = _names_in(poll, absent)
     return {
         "problems": problems[:MAX_ROWS],
+        "ended": health.ENDED,
         "more_problems": len(problems[MAX_ROWS:]),
         "verdict": health.verdict(now, before, problems),
         "kinds": list(_kinds(poll)),
@@ -82,12 +84,12 @@ def _of_poll(poll: Poll, absent: Mapping[Atom, str], selected: str | None) -> di
         "maps": list(_maps(poll))[:MAX_ROWS],
         "hosts": list(_hosts(poll).items())[:MAX_ROWS],
         "schedules": tables.schedules(now),
-        "short": _shortener(poll),
-        "with_host": _shortener(poll, keeps_hosts=True),
+        "short": _shortener(names),
+        "with_host": _shortener(names, keeps_hosts=True),
         "events": list(_events(poll)),
         "selected": name,
         "detail": None if name is None else {"why": absent[name]} if name in absent else _detail(poll, name),
-        "figure": [*_links(poll), _nodes(poll, states, name)],
+        "figure": [*_links(poll), _nodes(poll, states, name, _shortener(names, limit=MAX_LABEL))],
     }
 
 
@@ -104,19 +106,29 @@ def _backlogs(pairs: Iterable[tuple[Snapshot, Snapshot]]) -> Iterator[tables.Row
             yield row
 
 
-def _shortener(poll: Poll, *, keeps_hosts: bool = False, limit: int = MAX_NODE_NAME) -> Callable[[str], str]:
-    """A function that gives each node a short name of its own. It leaves out the host, unless only that differs."""
-    count = Counter(name.partition("@")[0] for name in poll.places)
-    owners: dict[str, str] = {}
+def _names_in(poll: Poll, absent: Iterable[str]) -> set[str]:
+    """All nodes to which the page may link. Some of them are gone, or were not asked."""
+    now = poll.now
+    names = {*poll.places, *absent}
+    names.update(node for _, _, node, *_ in poll.directory["events"])
+    names.update(node for _, _, nodes in now.services for node in nodes)
+    names.update(node for _, node, *_ in tables.hosts(now))
+    names.update(node for *_, node in tables.schedules(now))
+    names.update(peer["node"] for snapshot in now.seen.values() for peer in snapshot["peers"])
+    return names
 
-    def short(name: str) -> str:
+
+def _shortener(names: set[str], *, keeps_hosts: bool = False, limit: int = MAX_NODE_NAME) -> Callable[[str], str]:
+    """A function that gives each node a short name that fits no other. It leaves out the host where it can."""
+    alives = Counter(name.partition("@")[0] for name in names)
+
+    def wanted(name: str) -> str:
         alive = name.partition("@")[0]
-        wanted = name if count[alive] > 1 or (keeps_hosts and len(name) <= limit) else alive
-        if len(wanted) > limit:
-            wanted = f"{wanted[: limit - 7]}…{wanted[-6:]}"  # The names of pods differ only at their end.
-        return wanted if owners.setdefault(wanted, name) == name else cut_name(name, limit)
+        text = name if alives[alive] > 1 or (keeps_hosts and len(name) <= limit) else alive
+        return text if len(text) <= limit else f"{text[: limit - 7]}…{text[-6:]}"  # Pods differ only at their end.
 
-    return short
+    texts = Counter(map(wanted, names))
+    return lambda name: wanted(name) if name in names and texts[wanted(name)] == 1 else cut_name(name, limit)
 
 
 def _tiles(poll: Poll, pairs: list[tuple[Snapshot, Snapshot]]) -> Iterator[tuple[str, str, str, bool]]:
@@ -235,11 +247,12 @@ def _links(poll: Poll) -> Iterator[dict[str, Any]]:
             yield {"kind": kind, "width": style.width, "dash": style.dashes.replace(" ", ","), "x": xs, "y": ys}
 
 
-def _nodes(poll: Poll, states: Mapping[Atom, str], selected: Atom | None) -> dict[str, Any]:
+def _nodes(
+    poll: Poll, states: Mapping[Atom, str], selected: Atom | None, short: Callable[[str], str]
+) -> dict[str, Any]:
     names = list(poll.places)
     rates = {name: node_rate(one, poll.before.seen.get(name, {}), "sent") or 0.0 for name, one in poll.now.seen.items()}
     top = max(rates.values(), default=0.0) or 1.0
-    short = _shortener(poll, limit=MAX_LABEL)
     return {
         "kind": "nodes",
         "x": [poll.places[name][0] for name in names],

@@ -1,10 +1,12 @@
 """The dashboard tells an operator the truth, in a real browser: when it is cut off, and when the cluster is sick."""
 
 import asyncio
+import logging
 import re
 import signal
 import subprocess
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 
 import pytest
 
@@ -23,6 +25,7 @@ from barrel_p2p import (
     web,
 )
 from barrel_p2p.entities.admin.service import StateAdmin
+from barrel_p2p.metrics.instruments import REMINDER_FAILURES
 from barrel_p2p.observe import health
 from barrel_p2p.storage.embedded.roster import plan
 from barrel_p2p.web import watch
@@ -73,12 +76,12 @@ class Invoice(Entity):
         await self.remind_after("dun", 0)
 
     async def handle_reminder(self, name):
-        fail_once()
+        fail(self.key)
 
 
-def fail_once(*_):
-    if attempt() == 1:
-        raise ConnectionError("the mail server is down")
+def fail(key, payload=None):
+    if attempt() <= (3 if "bad" in key else 1):
+        raise FileNotFoundError(2, "No such file or directory", "letter.html")
 
 
 async def bill(node, key, *why):
@@ -274,15 +277,82 @@ async def test_a_number_that_a_selection_holds_is_marked_as_old(alice):
         assert await times.evaluate(mark) == "none"
 
 
-async def test_a_reminder_that_has_given_up_stays_listed_with_its_error(alice):
+async def test_a_reminder_that_has_given_up_stays_listed_with_its_error_and_those_that_failed_once_do_not(alice):
     alice.entities.register(Invoice)
-    alice.reminders.handle("mail", fail_once)
-    await Invoice.ref("i-4", alice, timeout=60).send()
-    await alice.reminders.remind_after(("mail", "m-7"), 0)
+    alice.reminders.handle("mail", fail)
+
+    async def send(*keys):
+        await asyncio.gather(*(Invoice.ref(key, alice, timeout=60).send() for key in keys))
+        await asyncio.gather(*(alice.reminders.remind_after(("mail", key), 0) for key in keys))
+
+    await send("bad")
     async with dashboard(alice) as (page, _):
-        for key in ("'i-4'", "'m-7'"):
-            row = page.locator("#problems tr:has(.reminder-fails)").filter(has_text=key)
-            await expect(row).to_contain_text(re.compile(r"no longer retried.*server is down.*py:\d+ in fail_once"))
+        rows = page.locator("#problems tr:has(.reminder-fails)")
+        given_up = re.compile(r"reminder ended.*'bad'.*ended after 3 failures.*'letter.html' \(.*py:\d+ in fail\)")
+        await expect(rows).to_have_text([given_up] * 2)
+        await send(*(f"good-{number}" for number in range(150)))
+        await until(lambda: alice.telemetry.metrics()[REMINDER_FAILURES.name].value >= 153, 60)
+        await page.reload(wait_until="domcontentloaded")
+        await expect(rows).to_have_text([given_up] * 2)
+        colours = (
+            "(badge) => [badge, badge.closest('tr').querySelector('.detail')].map((e) => getComputedStyle(e).color)"
+        )
+        label, faint = await rows.locator(".badge").first.evaluate(colours)
+        assert label == faint
+
+
+@pytest.mark.parametrize("viewport", [PHONE, {"width": 1300, "height": 900}])
+async def test_each_item_of_metadata_can_be_read(alice, viewport):
+    meta = {"notes": "n" * 5000} | {f"label-{number}": "v" * 30 for number in range(8)} | {"version": "2026.10.3"}
+    await Worker.start(name=via("pool", "work", meta=meta), node=alice)
+    async with dashboard(alice, viewport=viewport) as (page, _):
+        cell = page.locator("#services .meta")
+        await expect(cell).to_be_visible()
+        text = await cell.inner_text()
+        assert all(f"{key!r}: {value!r}" in text for key, value in meta.items() if key != "notes")
+        assert await page.locator("#services").evaluate("(part) => part.scrollWidth <= part.clientWidth")
+
+
+async def test_hosts_that_answer_are_not_missing_just_after_the_asked_node_has_restarted(cluster, monkeypatch):
+    nodes = first, *_ = await cluster.neighbours("one", "two", "three")
+    for node in nodes:
+        export_observer(node)
+        node.entities.register(Tally)
+    await Tally.ref("ann", first, timeout=60).add()
+    admin = service_of(first, StateAdmin)
+    await until(lambda: sum(host.votes for host in admin.hosts("tally")) == 3, 60)
+    # A restarted node has this view only for a moment: it has read its roster, and has heard from no host yet.
+    view = [host if host.name == first.name else replace(host, status="missing") for host in admin.hosts("tally")]
+    monkeypatch.setattr(admin, "hosts", lambda kind: view)
+    async with dashboard(first) as (page, _):
+        await expect(page.locator("#hosts a")).to_have_count(3)
+        await expect(page.locator("#verdict")).to_have_text("Nothing is wrong.")
+        assert "missing" not in await page.locator("main").inner_text()
+        await nodes[2].stop()
+        await expect(page.locator("#problems tr:has(.missing) a")).to_have_text(["three"])
+
+
+async def test_polls_cause_no_log_line_for_a_client_that_is_not_observable(cluster, caplog):
+    first, second = await cluster.neighbours("one", "two")
+    export_observer(second)
+    contact = {"contact_nodes": [second.name], "peers": {second.name: second.listen_address}}
+    caplog.set_level(logging.INFO, "barrel_p2p")
+    async with client(cookie=COOKIE, **contact), dashboard(first) as (page, _):
+        await expect(page.locator("#tiles")).to_contain_text("1 client")
+    assert "barrel_p2p_observer" not in caplog.text
+
+
+async def test_the_link_to_a_node_that_is_gone_differs_from_that_to_its_namesake(cluster):
+    alice = await cluster.node("alice")
+    contact = {"contact_nodes": [alice.name], "peers": {alice.name: alice.listen_address}}
+    async with Node("web@localhost", **cluster.options("gone") | contact) as gone:
+        await until(lambda: gone.name in alice.members())
+    living = await cluster.node("web", **contact)
+    await until(lambda: living.name in alice.members() and gone.name not in alice.members())
+    async with dashboard(alice) as (page, _):
+        await expect(page.locator(f"#nodes a[title='{living.name}']")).to_be_visible()
+        links = await page.locator("main a[title^=web]").evaluate_all("(all) => all.map((a) => [a.title, a.text])")
+        assert {tuple(link) for link in links} == {(gone.name, gone.name), (living.name, living.name)}
 
 
 async def test_a_backlog_has_its_numbers_and_their_trend_and_becomes_a_problem(alice, monkeypatch):
@@ -302,6 +372,7 @@ async def test_a_backlog_has_its_numbers_and_their_trend_and_becomes_a_problem(a
     async with dashboard(alice, viewport=PHONE) as (page, _):
         numbers, problem = page.locator("#reminders .plotted span"), page.locator("#problems tr:has(.backlog)")
         await expect(numbers).to_have_text(["2", "10", re.compile(r"\d+s")])
+        await expect(page.locator("#reminders th").last).to_have_text("longest wait")
         await expect(page.locator("#reminders polyline")).to_have_count(3)
         assert await page.locator("#reminders").evaluate("(part) => part.scrollWidth <= part.clientWidth")
         assert await problem.count() == 0

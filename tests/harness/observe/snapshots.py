@@ -13,7 +13,7 @@ def snapshot(name: Atom, *, eager: tuple[Atom, ...] = (), lazy: tuple[Atom, ...]
         "node": name, "version": "0.1.0", "carrier": Atom("barrel_p2p"), "seconds": 100.0, "up": 3_700.0,
         "processes": 4, "waiting": 3, "longest": 2, "lag_ms": 1.25, "active": [*eager, *lazy], "passive": [],
         "eager": list(eager), "lazy": list(lazy), "missing": 0, "dropped": 0, "idle_closed": 0, "replicas": {},
-        "entities": {}, "kinds": [], "work": [], "problems": [], "schedules": [], "services": [],
+        "entities": {}, "kinds": [], "work": [], "problems": [], "schedules": [], "services": [], "long_dead": [],
         "peers": [peer(name) for name in peers], "top": [], **more,
     }  # fmt: skip
 

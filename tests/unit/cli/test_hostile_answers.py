@@ -40,7 +40,7 @@ def snapshot(**more: Any) -> dict[Any, Any]:
     }  # fmt: skip
     return {
         "node": Atom("a@h"), "version": "1", "carrier": Atom("barrel_p2p"), "replicas": {Atom("m"): 1},
-        "entities": {},
+        "entities": {}, "long_dead": [],
         **dict.fromkeys(numbers, 1), **{name: [] for name in lists}, "peers": [peer | more.pop("peer", {})], **more,
     }  # fmt: skip
 
@@ -72,6 +72,7 @@ def snapshot(**more: Any) -> dict[Any, Any]:
                     "seconds": 1,
                     "buckets": ["1"],
                     "busiest": [],
+                    "reminders": (0, 0, 0.0),
                 }
             ]
         },

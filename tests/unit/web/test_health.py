@@ -6,7 +6,7 @@ import pytest
 
 from barrel_p2p.cli.top_view import View
 from barrel_p2p.observe import health
-from barrel_p2p.observe.crawl import Cluster
+from barrel_p2p.observe.crawl import NOT_OBSERVABLE, Cluster
 from barrel_p2p.term.types import Atom
 from harness.observe.snapshots import snapshot
 
@@ -34,6 +34,7 @@ def work(calls, errors, seconds, quick, slow):
             "seconds": seconds,
             "buckets": buckets,
             "busiest": [],
+            "reminders": (0, 0, 0.0),
         }
     ]
 
@@ -68,7 +69,10 @@ def test_a_node_that_reports_nothing_is_not_called_well():
 
 
 def service(errors, rejected):
-    return [work(100, errors, 1.0, 100, 0)[0] | {"name": "pool", "rejected": rejected, "mailbox": 0, "busy_seconds": 0}]
+    return [
+        work(100, errors, 1.0, 100, 0)[0]
+        | {"name": "pool", "rejected": rejected, "mailbox": 0, "busy_seconds": 0, "meta": ""}
+    ]
 
 
 @pytest.mark.parametrize(
@@ -118,7 +122,7 @@ def test_the_backlogs_of_all_hosts_add_up_and_an_old_one_is_a_problem():
     def poll(seconds, *backlogs):
         idle = work(0, 0, 0.0, 0, 0)[0]
         told = [idle | {"reminders": each} for each in backlogs]
-        told.append(idle)  # of 0.13.0
+        told.append(idle)
         return cluster(
             *(snapshot(node, seconds=seconds, work=[one]) for node, one in zip((A, B, C), told, strict=True))
         )
@@ -153,3 +157,24 @@ def test_a_silent_node_is_no_neighbour_and_is_not_called_unobservable():
     text = View(A, width=150).frame(now, cluster(), "12:00:00")
     assert "1 node and 1 not answering, 1 not observable" in text
     assert "1 neighbour (1 eager, 0 lazy)" in text
+
+
+def test_the_reminder_with_the_most_failures_comes_first_even_if_it_has_ended_long_ago():
+    told = [problem("reminder fails", str(key), count=4, age=300, has_ended=True) for key in range(30)]
+    told.append(problem("reminder fails", "broken", count=5, age=200, quiet=180, has_ended=True))
+    first, *_ = health.problems(cluster(snapshot(A, problems=told)))
+    assert (first[1], first[-1]) == ("cart broken", "ended after 5 failures:  (last 3m 0s ago)")
+
+
+def test_a_host_that_answers_is_missing_only_if_it_no_longer_hosts_the_kind():
+    def view(*statuses):
+        return [
+            (Atom("cart"), [], [(name, Atom(status), True) for name, status in zip((A, B, C), statuses, strict=True)])
+        ]
+
+    restarted = snapshot(A, up=1.0, kinds=view("up", "missing", "missing"))
+    host = snapshot(B, kinds=view("missing", "up", "up"))
+    assert not health.problems(cluster(restarted, host, unseen={C: NOT_OBSERVABLE}))
+    assert [row[3] for row in health.problems(cluster(restarted, host, snapshot(C)))] == [C]
+    later = restarted | {"up": 600.0}
+    assert [row[3] for row in health.problems(cluster(later, host, unseen={C: NOT_OBSERVABLE}))] == [C]

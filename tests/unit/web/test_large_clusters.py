@@ -16,7 +16,7 @@ from harness.observe.snapshots import snapshot
 from harness.web.asgi import PAGE, TOKEN, get
 
 NODES = [Atom(f"worker-{number}@h") for number in range(3 * MAX_NODES)]
-DIRECTORY = {"members": len(NODES), "service_count": 0, "services": [], "events": []}
+DIRECTORY = {"members": len(NODES), "service_count": 0, "services": [], "metadata": [], "events": []}
 
 
 @pytest.mark.slow

@@ -10,11 +10,11 @@ from msgspec import Struct
 from barrel_p2p.cluster.reminders.runs import Run
 from barrel_p2p.process.incidents import KEEP_S
 from barrel_p2p.process.stacks import error_text
-from barrel_p2p.support.bounded import put_newest
+from barrel_p2p.support.bounded import put_by_weight
 from barrel_p2p.support.clock import Clock
 from barrel_p2p.support.reason_text import reason_text
 
-MAX_FAILURES: Final = 100  # Those that have been quiet longest go first.
+MAX_FAILURES: Final = 100  # Those with the fewest failures go first.
 OVERDUE_S: Final = 60.0  # A retry that is so late has moved to another node, or was cancelled.
 MAX_TEXT: Final = 200
 
@@ -33,7 +33,7 @@ class Failure(Struct):
 
 
 class Failures:
-    """The reminders and schedules that have failed lately. They stay listed, because a retry may just give up."""
+    """The reminders and schedules that have failed lately. Repeated failures stay listed: a retry may give up."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -45,6 +45,8 @@ class Failures:
             if failure := self._failures.get(run.job.index):
                 failure.is_over = True
                 failure.until = failure.last + KEEP_S
+                if failure.count == 1:
+                    del self._failures[run.job.index]
         elif isinstance(why, BaseException):
             self.add(run, title, error_text(why))
         else:
@@ -58,7 +60,9 @@ class Failures:
         if earlier is not None and not (earlier.is_over and earlier.until < now):
             failure.since = earlier.since
             failure.count += earlier.count
-        put_newest(self._failures, run.job.index, failure, MAX_FAILURES)
+        put_by_weight(
+            self._failures, run.job.index, failure, MAX_FAILURES, lambda each: each.count * (each.until >= now)
+        )
 
     def listed(self) -> list[Failure]:
         return [failure for failure in self._failures.values() if failure.until >= self._clock.now()]

@@ -21,7 +21,7 @@ from barrel_p2p.process.crash_context import take_crash_context
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.installers import Installers, record_export
 from barrel_p2p.process.middleware import CallInfo, is_of_library, run_within
-from barrel_p2p.process.reasons import NOCONNECTION, error_term, reason_of, ungrouped, user_traceback
+from barrel_p2p.process.reasons import NOCONNECTION, error_term, is_word, reason_of, ungrouped, user_traceback
 from barrel_p2p.process.steps import classify
 from barrel_p2p.support.reason_text import ReasonText
 from barrel_p2p.support.shown import Shown, with_encodable_texts
@@ -34,6 +34,7 @@ RETURN = Atom("return")
 ERROR = Atom("error")
 EXIT = Atom("exit")
 THROW = Atom("throw")
+OBSERVER = Atom("barrel_p2p_observer")  # the module of ``observe``
 
 #: ``(return, value)``, ``(throw, reason)``, ``(exit, reason)`` or ``(error, reason, stack)``.
 Outcome = tuple[Any, ...]
@@ -156,6 +157,9 @@ async def _result_of(function: Callable[..., Any], args: list[Any]) -> Any:
 
 def _log_failure(caller: Atom | None, called: tuple[str, str], error: BaseException, *, is_cast: bool) -> None:
     """The caller of a call gets the error. Nobody else learns that a cast has failed."""
+    is_undefined = isinstance(error, Undefined) or (isinstance(error, RemoteError) and is_word(error.reason, "undef"))
+    if is_undefined and called[0] == OBSERVER:  # A dashboard asks each node at each poll, and most clients say no.
+        return
     trace = None
     if not is_cast:
         level = logging.INFO

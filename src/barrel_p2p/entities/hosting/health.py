@@ -407,7 +407,7 @@ class Health:
         return self._is_stopping and isinstance(error, (CallTimeout, NodeDown, NoProc))
 
     def reminder_ended(self, key: Key, name: str) -> None:
-        """A reminder has returned, or its entity has cancelled it. It may have given up, so a failure stays listed."""
+        """A reminder has returned, or its entity has cancelled it."""
         self._problems.end("reminder fails", key, REMINDER, name=name)
 
     def reminder_done(self, key: Key, name: str) -> None:

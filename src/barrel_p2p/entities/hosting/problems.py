@@ -13,7 +13,7 @@ from typing import Any, Final, Literal
 from msgspec import Struct
 
 from barrel_p2p.entities.keys import Key, log_fields, text_of
-from barrel_p2p.support.bounded import put_newest
+from barrel_p2p.support.bounded import put_by_weight
 from barrel_p2p.support.clock import Clock, Timers
 from barrel_p2p.support.repeat_log import PERIOD_S, Logged, log_counts
 
@@ -24,7 +24,7 @@ Event = What | Literal["interrupted", "host stops"]  # The others are only logge
 
 # None of these bounds was measured.
 MAX_LINES: Final = 10  # The most keys that get their own log line, per problem, method and period.
-MAX_LISTED: Final = 100  # The most keys listed per problem. The least recent is dropped first.
+MAX_LISTED: Final = 100  # The most keys listed per problem. Those with the fewest occurrences are dropped first.
 LISTED_S: Final = 360.0  # How long a problem stays listed. This outlasts the backoff of a reminder.
 
 
@@ -74,12 +74,15 @@ class Problems:
         problem.last = now
         problem.count += 1
         problem.is_over = False
-        put_newest(listed, id, problem, MAX_LISTED)
+        put_by_weight(listed, id, problem, MAX_LISTED, lambda each: each.count)
         self._timers.ensure("period", PERIOD_S, self._end_period)
 
     def end(self, what: What, key: Key, method: str, *, name: str | None = None) -> None:
+        """A reminder may have given up, so its row stays. But one failure is what retries are for."""
         if problem := self._listed.get(what, {}).get((key.id, method, name)):
             problem.is_over = True
+            if problem.count == 1:
+                del self._listed[what][key.id, method, name]
 
     def solved(self, what: What, key: Key, method: str, *, name: str | None = None) -> None:
         """Unlist a problem, unless it has ended by itself before."""
