@@ -32,7 +32,7 @@ from barrel_p2p.copies.syncing import Syncing
 from barrel_p2p.distribution.context import NodeService
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import BarrelError, FlushError, NotConnected
-from barrel_p2p.membership.joining.status import JoinStatus
+from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.replication.driver import STOP_PEER_TIMEOUT_S
@@ -52,17 +52,24 @@ class _Lingering(Struct, frozen=True):
 
 class Copies(NodeService):
     def __init__(
-        self, kernel: Kernel, overlay: Overlay, replication: Replication, membership: Membership, status: JoinStatus
+        self,
+        kernel: Kernel,
+        overlay: Overlay,
+        replication: Replication,
+        membership: Membership,
+        joining: JoiningService,
     ) -> None:
         self._kernel = kernel
-        self.status: Final = status
+        self._joining = joining
+        self.status: Final = joining.status
         self.sharing: Final = Sharing(kernel, overlay, membership)
         self.holders: Final = self.sharing.holders
-        self.syncing: Final = Syncing(kernel, overlay, replication, membership, status, self.holders)
+        self.syncing: Final = Syncing(kernel, overlay, replication, membership, self.status, self.holders)
         self._hand_over = HandOver(kernel, overlay, membership.table, self.syncing)
         self._open: dict[Name, Copy] = {}
         self._lingering: dict[Name, _Lingering] = {}  # for at most ``DRAIN_S``, and the confirmation of a client
         self._loss: BarrelError | None = None
+        self._keeps_data = False  # A copy has ended whose file may have what no other node has.
 
     # --- opening and closing ------------------------------------------------------------------------------------------
 
@@ -77,6 +84,9 @@ class Copies(NodeService):
         copy = self._open.pop(name, None)
         if copy is None:  # The node has stopped.
             return
+        is_only_copy = bool(copy.replica.machine.size) and not self.holders.of(name)
+        if is_only_copy or (copy.owes_writes and not delivers):
+            self._keep_data_of(copy)
         is_whole_cluster = self.syncing.is_alone(name) and not self._kernel.is_client
         is_being_pulled = bool(copy.replica.machine.receivers)
         if delivers and not is_whole_cluster and (copy.owes_writes or is_being_pulled):
@@ -134,12 +144,19 @@ class Copies(NodeService):
 
     async def stop(self) -> None:
         while self._open:
-            self.sharing.remove(self._open.popitem()[0])
+            name, copy = self._open.popitem()
+            self._keep_data_of(copy)
+            self.sharing.remove(name)
         try:
             await cancel_and_wait(*(each.task for each in self._lingering.values()))
         finally:
             while self._lingering:
                 self._lingering.popitem()[1].copy.end()
+        if not self._keeps_data:
+            self._joining.say_goodbye()
+
+    def _keep_data_of(self, copy: Copy) -> None:
+        self._keeps_data |= copy.storage is not Storage.MEMORY
 
     def take_loss(self) -> BarrelError | None:
         """The error for the program's end, if writes of a client or of a node that never joined may be lost."""
@@ -171,6 +188,7 @@ class Copies(NodeService):
     def _report(self, copy: Copy, occasion: str, why: str | None, loss: FlushError | None) -> None:
         node = self._kernel.name
         if why is not None:
+            self._keep_data_of(copy)
             log.warning("%s %s, and other nodes may lack entries of its %s, because %s", node, occasion, copy, why)
         if self._loss is not None:
             return

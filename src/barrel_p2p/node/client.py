@@ -12,7 +12,6 @@ import contextlib
 import ipaddress
 import os
 import shutil
-import sys
 import tempfile
 import time
 from pathlib import Path
@@ -97,16 +96,6 @@ class BaseClient(Node):
         except BaseException:
             await self.stop()
             raise
-
-    async def stop(self) -> None:
-        """Stop as a ``Node`` does.
-
-        Raises:
-            FlushError: No member has confirmed some writes, which end with this client. It has stopped all the same.
-        """
-        await super().stop()
-        if sys.exception() is None:  # An error that is under way says more.
-            self._raise_loss()
 
     async def _join(self) -> None:
         """Join the cluster, so that the first call finds its services already."""

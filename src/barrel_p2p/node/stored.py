@@ -11,6 +11,7 @@ from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.maps.service import MapsOnDisk, read_maps_on_disk
 from barrel_p2p.membership.joining.file import MembersFile, Remembered
 from barrel_p2p.membership.joining.machine import is_seed
+from barrel_p2p.membership.joining.mark import JOINED
 from barrel_p2p.migrations import former_members
 from barrel_p2p.storage.embedded import known
 
@@ -18,6 +19,7 @@ from barrel_p2p.storage.embedded import known
 class Stored(Struct, frozen=True):
     listing: Listing
     members: Remembered
+    has_joined: bool
     maps: MapsOnDisk
 
 
@@ -32,4 +34,4 @@ def _read(kernel: Kernel) -> Stored:
     contacts = () if kernel.is_client else kernel.options.contact_nodes
     members = MembersFile(disk).load() if is_seed(kernel.name, contacts) else Remembered()
     listing = Listing(disk, [tokens.FILE, reminders.FILE, known.NAME], "entities")
-    return Stored(listing, members, read_maps_on_disk(disk))
+    return Stored(listing, members, disk.exists(JOINED), read_maps_on_disk(disk))

@@ -154,7 +154,7 @@ class LocalCluster:
     async def stop(self, node: Node) -> None:
         """Stop a node. The other nodes notice that it is gone."""
         self._remove(node)
-        await node.stop()
+        await node._end()
 
     async def kill(self, node: Node) -> None:
         """End a node like ``kill -9``: it answers no call, hands nothing over and sends no stop notice.
@@ -255,7 +255,7 @@ class LocalCluster:
 
     async def _start(self, node: Node) -> None:
         await node.start()
-        self._stack.push_async_callback(node.stop)
+        self._stack.push_async_callback(node._end)
 
     async def _join(self, node: Node) -> None:
         for seed in self.nodes:

@@ -58,7 +58,7 @@ class Outages(LocalEnvironment):
         """End a node. Nothing that it does from now on reaches a peer, and no server gets to ``terminate``."""
         self.has_broken = True
         await self.sever(node)
-        await node.stop()
+        await node._end()
 
     async def sever(self, node: Node) -> None:
         """Take the processes and the sockets of a node away, so that its stop has nothing to wait for."""

@@ -1,5 +1,6 @@
 """A program whose messages or writes are lost doesn't end like one that has succeeded."""
 
+import asyncio
 import logging
 
 import pytest
@@ -9,10 +10,47 @@ from barrel_p2p import FlushError, Node, NotConnected, client
 
 @pytest.mark.slow
 async def test_a_node_with_a_mistyped_contact_raises_at_the_end_of_its_block(cluster):
-    options = cluster.options("script", contact_nodes=["chta@127.0.0.1"], peers={"chta@127.0.0.1": ("127.0.0.1", 9)})
     with pytest.raises(NotConnected, match=r"never joined.*chta@127\.0\.0\.1.*contact_nodes"):
-        async with Node("script@127.0.0.1", **options) as script:
+        async with astray(cluster) as script:
             await script.pubsub.publish("news", "hello")
+
+
+def astray(cluster):
+    options = cluster.options("script", contact_nodes=["chta@127.0.0.1"], peers={"chta@127.0.0.1": ("127.0.0.1", 9)})
+    return Node("script@127.0.0.1", **options)
+
+
+@pytest.mark.slow
+async def test_stop_raises_once_what_the_end_of_a_block_raises(cluster):
+    script = astray(cluster)
+    await script.start()
+    script.maps.open("bans")["eve"] = True
+    await script.reminders.remind_after("later", 60)
+    with pytest.raises(NotConnected, match="map bans"):
+        await script.stop()
+    await script.stop()
+
+
+@pytest.mark.slow
+async def test_stop_hides_no_error_that_is_under_way(cluster):
+    script = astray(cluster)
+    await script.start()
+    with pytest.raises(KeyError):
+        try:
+            await script.reminders.remind_after("later", 60)
+            raise KeyError("tea")
+        finally:
+            await script.stop()
+
+
+@pytest.mark.slow
+async def test_the_stop_of_another_task_takes_no_error_away_from_the_block(cluster):
+    with pytest.raises(NotConnected, match="reminders"):
+        async with astray(cluster) as script:
+            await script.reminders.remind_after("later", 60)
+            stopping = asyncio.create_task(script.stop())
+            await asyncio.wait([stopping])
+    assert isinstance(stopping.exception(), NotConnected)
 
 
 async def test_the_stop_of_a_client_raises_once_for_its_lost_write():

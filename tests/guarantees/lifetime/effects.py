@@ -171,9 +171,8 @@ ROWS = {
     "write to a CRDT": Row(holding_crdt, lambda node: node.replicate("visits", Tally()).write(1)),
     "write to a CRDT, and close it": Row(holding_crdt, write_and_close_crdt),
     "write to a CRDT, and open it again": Row(holding_crdt, write_and_reopen_crdt),
-    # A member keeps the change of a reminder on its disk, and delivers it after its next start.
-    "set a reminder": Row(firing, lambda node: node.reminders.remind_after(("bill", 1), 1), cut_off=WARNING),
-    "cancel a reminder": Row(with_reminder, lambda node: node.reminders.cancel(("bill", 1)), cut_off=WARNING),
+    "set a reminder": Row(firing, lambda node: node.reminders.remind_after(("bill", 1), 1)),
+    "cancel a reminder": Row(with_reminder, lambda node: node.reminders.cancel(("bill", 1))),
     "register": Row(seeing_service, lambda node: node.registry.register("job"), True, alone=LOCAL, cut_off=LOCAL),
     "join a group": Row(seeing_group, lambda node: node.groups.join("jobs"), True, alone=LOCAL, cut_off=LOCAL),
     "global name": Row(seeing_name, lambda node: node.global_.register_name("job", self_pid(), timeout=15), True),

@@ -247,7 +247,7 @@ async def test_only_a_seed_keeps_a_file_and_clients_are_not_in_it(world):
     by_option, by_call = await world.start("by_option", contact_nodes=[seed.name]), await world.start("by_call")
     await by_call.run(by_call.node.join, seed.name)
     await asyncio.sleep(3)
-    assert [list(host.disk.backup()) for host in (seed, by_option, by_call)] == [[FILE], [], []]
+    assert [FILE in host.disk.backup() for host in (seed, by_option, by_call)] == [True, False, False]
 
 
 @pytest.mark.slow

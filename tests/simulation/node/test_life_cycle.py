@@ -245,6 +245,44 @@ async def test_errors_before_the_join_name_the_contact(world):
     assert absent.name in str(host.loss)
 
 
+@pytest.mark.parametrize("operation", ["remind", "cancel"])
+@pytest.mark.parametrize(
+    ("script", "is_lost"),
+    [
+        ("plain", True),
+        ("handles another kind", True),
+        ("handles the kind", False),
+        ("subscribes", False),
+        ("is its own contact", False),
+        ("has joined before", False),
+    ],
+)
+@story
+async def test_the_end_raises_for_reminders_that_no_node_would_run(world, operation, script, is_lost):
+    shop, host = world.host("shop"), world.host("script")
+    contacts = [shop.name, host.name] if script == "is its own contact" else [shop.name]
+    if script == "has joined before":
+        await shop.start()
+        await host.start(contact_nodes=contacts)
+        await world.until(lambda: host.node.ready)
+        await host.stop()
+        await shop.stop()
+
+    async def app(node):
+        key = ("invoice", 17)
+        await (node.reminders.remind_after(key, 60) if operation == "remind" else node.reminders.cancel(key))
+        if script.startswith("handles"):
+            node.reminders.handle("invoice" if script == "handles the kind" else "mail", print)
+        elif script == "subscribes":
+            node.reminders.subscribe()
+
+    for _ in range(2):  # A run that has not joined doesn't excuse the next one.
+        await host.start(app, contact_nodes=contacts)
+        await host.stop()
+        assert isinstance(host.loss, NotConnected) == is_lost
+        assert not is_lost or shop.name in str(host.loss)
+
+
 # --- catching up ------------------------------------------------------------------------------------------------------
 
 

@@ -32,76 +32,16 @@ from barrel_p2p.entities.admin.cluster.pauses import LEASE_S
 from barrel_p2p.entities.admin.cluster.pausing import Pause
 from barrel_p2p.entities.admin.cluster.survey import survey
 from barrel_p2p.storage.contract import unavailable
-from barrel_p2p.term.node_name import FINGERPRINT_DIGITS
 from barrel_p2p.testing.world import World
 from harness.paths import ROOT
 from harness.samples import seeds
+from harness.storage.backups import ADMINS, Seen, begin_anew, operator, states
 from harness.storage.database import Database
 from harness.stories import story
 
 pytestmark = pytest.mark.slow
 
-ADMINS = tuple(f"client-{str(number) * FINGERPRINT_DIGITS}@10.9.9.{number}" for number in range(1, 4))
 DRAIN_S = 8
-
-
-class Seen(commands.Progress):
-    def __init__(self):
-        self.parts = {}
-        self.skips = []
-        self.expired_keys = 0
-
-    def expired(self, part, count):
-        self.expired_keys += count
-
-    def skipped(self, part, key):
-        self.skips.append(part.name or part.what)
-
-    def finished(self, part, copied, kept):
-        self.parts[part.name or part.what] = (copied, kept)
-
-
-class Operator:
-    def __init__(self, host, target, file):
-        self.host, self.target, self.file = host, target, file
-
-    def back_up(self, **options):
-        return self._run(commands.back_up, **options)
-
-    def restore(self, **options):
-        return self._run(commands.restore, **options)
-
-    def _run(self, command, *, overwrite=False, **options):
-        async def run():
-            seen = Seen()
-            await command(self.host.node.entities._admin, self.target, self.file, seen, overwrite=overwrite, **options)
-            return seen
-
-        return self.host.run(run)
-
-
-async def operator(world, host, file):
-    name = next(name for name in ADMINS if name not in world.hosts)
-    ops = await world.start(name, contact_nodes=(host.name,))
-    await world.until(lambda: ops.node.ready)
-    return Operator(ops, Atom(host.name), file)
-
-
-async def begin_anew(world, hosts, app, **options):
-    """Replace a cluster by one with empty disks."""
-    for host in world.hosts.values():
-        if host.running:
-            host.power_off()
-    for host in hosts:
-        host.disk.wipe()
-    return await world.cluster(len(hosts), app, admin_nodes=ADMINS, **options)
-
-
-def states(host, kind):
-    async def collect():
-        return {key: state async for key, state in host.node.entities.states(kind)}
-
-    return host.run(collect)
 
 
 class Shop:
@@ -338,7 +278,7 @@ async def test_running_reminders_finish_first_and_due_ones_wait(world, tmp_path)
 
 @pytest.mark.parametrize("is_concurrent", [False, True])
 @story
-async def test_a_long_reminder_is_interrupted_which_counts_as_no_attempt(world, tmp_path, is_concurrent):
+async def test_a_backup_interrupts_only_a_long_function_which_counts_as_no_attempt(world, tmp_path, is_concurrent):
     shop, hosts, ops = await open_shop(world, tmp_path, concurrent_reminders=is_concurrent)
     shop.work_s = 1000
     await shop.fill(hosts[0], due_s=0)
@@ -347,7 +287,7 @@ async def test_a_long_reminder_is_interrupted_which_counts_as_no_attempt(world, 
     await ops.back_up()
     assert FINISH_S <= world.now - began < FINISH_S + 3
     await asyncio.sleep(20)
-    assert Counter(map(repr, shop.events[3:])) == Counter(map(repr, FIRED[:4]))
+    assert shop.events[3:] == FIRED[2:4]
 
 
 @pytest.mark.parametrize("death", ["kill", "power_off"])
@@ -494,6 +434,43 @@ async def test_what_cannot_be_read_fails_the_backup(world, tmp_path):
     await asyncio.sleep(5)
     await fails(Refused, "the kind 'job' has saved states, but no living node hosts it")
     assert set((await ops.back_up(without=["job", "tenant"])).parts) == {"settings", "reminders"}
+
+
+@pytest.mark.parametrize(
+    ("end", "counts"),
+    [
+        ("stops", False),
+        ("writes and stops", False),
+        ("keeps a map to itself", True),
+        ("is killed", True),
+        ("stops behind a cut", True),
+        ("returns and is killed", True),
+    ],
+)
+@story
+async def test_a_former_member_may_have_newer_data_unless_it_has_delivered_all(world, tmp_path, end, counts):
+    shop = await world.start("shop", lambda node: node.maps.open("prices", persist=True), admin_nodes=ADMINS)
+    script = await world.start("script", contact_nodes=(shop.name,))
+    await asyncio.sleep(3)
+    if end in ("writes and stops", "keeps a map to itself"):
+        name = "prices" if end == "writes and stops" else "notes"
+        await script.run(lambda: script.node.maps.open(name, persist=True).update(tea=3))
+    elif end == "stops behind a cut":
+        world.cut(shop, script)
+    elif end == "returns and is killed":
+        await script.restart()
+        await asyncio.sleep(3)
+    if end.endswith("killed"):
+        script.kill()
+    await script.stop()
+    await asyncio.sleep(3)
+    await shop.restart()
+    ops = await operator(world, shop, tmp_path / "backup")
+    if counts:
+        with pytest.raises(Refused, match=f"has reached none of {script.name}"):
+            await ops.back_up()
+    else:
+        assert (await ops.back_up()).parts["prices"] == (end == "writes and stops", 0)
 
 
 @story

@@ -219,6 +219,10 @@ class Runner(Driver):
         """The living nodes that have a function for a kind."""
         return [service.node for service in self._registry.lookup(_offer(kind))]
 
+    def handles(self, kind: str | None) -> bool:
+        """Whether this node has a function for a kind."""
+        return kind in self._work
+
     def is_for_function(self, key: Any) -> bool:
         """Whether a reminder belongs to a function, even if no node with that function runs at the moment."""
         kind = kind_of(key)

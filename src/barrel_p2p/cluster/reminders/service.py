@@ -9,7 +9,7 @@ from barrel_p2p.cluster.placement.service import PlacementService
 from barrel_p2p.cluster.reminders import runs
 from barrel_p2p.cluster.reminders.absence import Absence
 from barrel_p2p.cluster.reminders.copy import Copy
-from barrel_p2p.cluster.reminders.kinds import parked
+from barrel_p2p.cluster.reminders.kinds import kind_of, parked
 from barrel_p2p.cluster.reminders.relay import Relay
 from barrel_p2p.cluster.reminders.runner import Runner
 from barrel_p2p.cluster.reminders.work import Work
@@ -57,6 +57,9 @@ class RemindersService(NodeService):
         self._is_client = kernel.is_client
         self._overlay = overlay
         self._status = joining.status
+        self._has_ever_joined = joining.mark.is_set or bool(copy.former_members)  # Older releases leave no mark.
+        self._offline_kinds: set[str | None] = set()  # of the keys that it has written before it had ever joined
+        self._has_subscribed = False
         self._membership = membership
         self._stopped = False
         self._file_checks = file_checks
@@ -98,6 +101,7 @@ class RemindersService(NodeService):
         self._status.use()
         self.copy.replicate()
         self._delivery.subscribe(process)
+        self._has_subscribed = True
         self.runner.follow_placement()
 
     def unsubscribe(self, process: Process) -> None:
@@ -116,7 +120,10 @@ class RemindersService(NodeService):
         key, value = codec.decode(codec.encode((key, value)))
         self._check_running()
         if not self._is_client:
-            return await self._store(key, value)
+            is_mistake = await self._store(key, value)
+            if self._has_never_joined():
+                self._offline_kinds.add(kind_of(key))
+            return is_mistake
         await self._status.use_and_wait()
         has_cluster = self._status.reaches_member
         if not has_cluster and not self._delivery.subscribers.any():
@@ -142,8 +149,7 @@ class RemindersService(NodeService):
             # The broadcast isn't enough, because it may reach this member only through others.
             if self._membership.table[peer].is_client or not await self.copy.deliver(peer, key):
                 continue
-            # A member of 0.13.0 doesn't know this check, but writes its file before it answers.
-            if await self._file_checks.ask(peer, REMINDERS) in ("complete", "absent"):
+            if await self._file_checks.ask(peer, REMINDERS) == "complete":
                 return True
         return False
 
@@ -158,6 +164,23 @@ class RemindersService(NodeService):
             value = (parked(value[0], self._context.wall_ms()), *value[1:])
         await self.copy.write(Put(key, value))
         return self.runner.is_near_miss(key) and not self._delivery.listeners()
+
+    def _has_never_joined(self) -> bool:
+        """Whether the node looks for a cluster that its data directory has never been in, and can't begin one."""
+        status = self._status
+        has_joined = self._has_ever_joined or status.has_had_neighbour
+        return status.awaits_cluster and not (has_joined or status.may_be_first)
+
+    def take_loss(self) -> NotConnected | None:
+        """The error for the end of a node whose reminders nobody would run or cancel, as with a mistyped contact."""
+        kinds, self._offline_kinds = self._offline_kinds, set()
+        if not self._has_never_joined() or all(map(self._runs_itself, kinds)):
+            return None
+        text = f"no other node has the reminders that {self._context.name} has set or cancelled"
+        return NotConnected(f"{text}, because {self._status.wait_reason()}. Check contact_nodes")
+
+    def _runs_itself(self, kind: str | None) -> bool:
+        return self.runner.handles(kind) or (self._has_subscribed and not self.runner.is_for_function((kind,)))
 
     def _check_running(self) -> None:
         if self._stopped:

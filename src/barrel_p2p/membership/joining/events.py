@@ -14,10 +14,14 @@ Failure = Literal["closed", "silent", "busy", "refuses"]
 
 
 class FormerMember(Struct, frozen=True):
-    """A node that a seed remembers over a restart, and where it listened, if that is known."""
+    """A node that a seed remembers over a restart, and where it listened, if that is known.
+
+    ``has_said_goodbye``: it has stopped since, and has no data that its cluster lacks.
+    """
 
     name: str
     address: Address | None = None
+    has_said_goodbye: bool = False
 
 
 # --- events -----------------------------------------------------------------------------------------------------------
@@ -68,6 +72,12 @@ class MemberLeft(Struct, frozen=True):
     peer: str
 
 
+class SaidGoodbye(Struct, frozen=True):
+    """``peer`` stops, and has delivered its writes."""
+
+    peer: str
+
+
 class MemberDown(Struct, frozen=True):
     """The lease of ``peer`` has ended."""
 
@@ -94,6 +104,7 @@ Event = (
     | MemberUp
     | MemberDown
     | MemberLeft
+    | SaidGoodbye
     | NeighbourUp
     | Moved
     | TimerFired

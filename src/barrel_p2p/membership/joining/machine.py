@@ -35,6 +35,7 @@ from random import Random
 from typing import Final, Literal
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from barrel_p2p.membership.joining import events
 from barrel_p2p.membership.joining.events import Failure, FormerMember
@@ -268,6 +269,7 @@ class Joining(TableMachine[events.Event, events.Action]):
         if event.peer in self._configured:
             self._met.add(event.peer)
         self._dead.pop(event.peer, None)
+        self._record_goodbye(event.peer, has_said_goodbye=False)
         contact = self._contacts.get(event.peer)
         if contact is not None and contact.state != "member":
             contact.state, contact.step = "member", "done"
@@ -307,6 +309,16 @@ class Joining(TableMachine[events.Event, events.Action]):
             if not self._dead:
                 self._out.append(StartTimer("forget", self._now + REMEMBER))
             self._dead[event.peer] = self._now
+
+    def _on_said_goodbye(self, event: events.SaidGoodbye) -> None:
+        """Keep the name, because its next incarnation may be all that leads back to the cluster."""
+        self._record_goodbye(event.peer, has_said_goodbye=True)
+
+    def _record_goodbye(self, peer: str, *, has_said_goodbye: bool) -> None:
+        member = self._former.get(peer)
+        if member is not None and member.has_said_goodbye != has_said_goodbye:
+            self._former[peer] = replace(member, has_said_goodbye=has_said_goodbye)
+            self._save_soon()
 
     def _on_member_left(self, event: events.MemberLeft) -> None:
         if self._is_seed:

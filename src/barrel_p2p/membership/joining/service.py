@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 
 from barrel_p2p.disk.pending import PendingWrite
+from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService
@@ -15,6 +16,7 @@ from barrel_p2p.errors import NotConnected
 from barrel_p2p.membership.joining import events
 from barrel_p2p.membership.joining.file import FILE, MembersFile, Remembered
 from barrel_p2p.membership.joining.machine import Joining
+from barrel_p2p.membership.joining.mark import JoinedMark
 from barrel_p2p.membership.joining.redials import Redials
 from barrel_p2p.membership.joining.status import JoinStatus
 from barrel_p2p.membership.path_checks import PROBE_S
@@ -32,6 +34,9 @@ log = logging.getLogger("barrel_p2p.membership")
 #: after at most 15 of them.
 RETRIES_AWAITED: Final = 16
 MAX_WAIT: Final = 80.0  # The upper limit of that wait, in seconds.
+#: A member that stops sends ``delivered`` to this name if it keeps no data to itself. A stop notice doesn't tell that.
+GOODBYES: Final = Atom(Feature.GOODBYES.value)
+DELIVERED: Final = Atom("delivered")
 
 Entry = dict[Atom, int | None]
 """The nodes through which a node has entered its cluster, each with its creation."""
@@ -44,7 +49,9 @@ class JoiningService(Driver, PeerListener, NodeService):
         ConfigError: A later release made the file of former members.
     """
 
-    def __init__(self, kernel: Kernel, overlay: Overlay, membership: Membership, remembered: Remembered) -> None:
+    def __init__(
+        self, kernel: Kernel, overlay: Overlay, membership: Membership, remembered: Remembered, *, has_joined: bool
+    ) -> None:
         self._is_client = kernel.is_client
         contacts = () if self._is_client else kernel.options.contact_nodes
         self._machine = Joining(kernel.name, contacts, rng=kernel.rng)
@@ -56,6 +63,7 @@ class JoiningService(Driver, PeerListener, NodeService):
         self.status = JoinStatus(kernel, overlay, membership, self._machine, self.join)
         self._file = MembersFile(kernel.disk)
         self._remembered = remembered
+        self.mark = JoinedMark(kernel, is_set=has_joined)
         self._to_save: tuple[events.FormerMember, ...] = ()
         self._saving = PendingWrite(kernel, kernel.runtime.loop, lambda: self._file.save(self._to_save), _warn_of_disk)
         self._entry: Entry = {}  # until the node enters a cluster again
@@ -74,16 +82,25 @@ class JoiningService(Driver, PeerListener, NodeService):
             self._overlay.watch_contacts(self._contacts_found)
             self._membership.watch(self._peer_changed)
             self._overlay.watch_departures(self._departed)
+            self._kernel.serve(GOODBYES, self._heard_goodbye)
         self.redials.start()
         self.status.start()
 
     async def stop(self) -> None:  # type: ignore[override]
         super().stop()
+        self._kernel.serve(GOODBYES, None)
         self.redials.stop()
         self.status.stop()
         if (former := self._machine.unsaved) is not None:
             self._save(former)
         await self._saving.close()
+        await self.mark.close()
+
+    def say_goodbye(self) -> None:
+        """This node stops, and has delivered its writes. So no backup of the connected members needs it."""
+        if not self._is_client:
+            for member in self.status.connected_members():
+                self._kernel.send(member, GOODBYES, DELIVERED)
 
     @property
     def ready(self) -> bool:
@@ -113,11 +130,11 @@ class JoiningService(Driver, PeerListener, NodeService):
 
     @property
     def unreached_peers(self) -> list[str]:
-        """The other contacts and the former members, unless this incarnation has met any member."""
+        """The other contacts and the former members that may have newer data, unless this incarnation has met one."""
         if not self._machine.is_alone:
             return []
-        former = [member.name for member in self._remembered.former if member.name != self._kernel.name]
-        return [*self.absent_contacts, *former]
+        former = [member.name for member in self._remembered.former if not member.has_said_goodbye]
+        return [*self.absent_contacts, *(name for name in former if name != self._kernel.name)]
 
     @property
     def met_contacts(self) -> list[str]:
@@ -194,6 +211,10 @@ class JoiningService(Driver, PeerListener, NodeService):
             if self._kernel.slot is not None:
                 self._kernel.slot.refresh_soon()
 
+    def _heard_goodbye(self, channel: Channel, message: Any) -> None:
+        if type(message) is Atom and message == DELIVERED:
+            self.tell(events.SaidGoodbye(channel.name))
+
     def _departed(self, peer: Atom) -> None:
         self.tell(events.MemberLeft(peer))
 
@@ -201,6 +222,7 @@ class JoiningService(Driver, PeerListener, NodeService):
         if isinstance(what, Left):
             self.tell(events.Moved(left=True))
         elif isinstance(what, PeerUp) and not what.is_client:
+            self.mark.set()
             self.tell(
                 events.NeighbourUp(events.FormerMember(str(what.peer), self._overlay.address_of(Atom(what.peer))))
             )
