@@ -412,7 +412,7 @@ def jobs(document: Document) -> str:
     figures = {"rate": "jobs per second", "cpu_us": "CPU time of all programs for each job, in µs"}
     costs = [row for row in document["rows"] if row["figure"] == "cpu_us"]
     compared = {row["system"]: JOB_SYSTEMS[row["system"]] for row in costs if row["work"] != "job"}
-    about = "A job is submitted, and stores its result. Three hosts flush each write on two disks, and Redis has one."
+    about = "A trivial job stores its result. Three hosts flush each write on two disks, and Redis has one."
     if workers := document["workers"]:
         about += f" Celery was fastest with {workers['celery']}, and without a disk with {workers['celery_memory']}."
     parts = [

@@ -43,7 +43,12 @@ BREAKS: tuple[Break, ...] = (
         # It patches the private function that has read decoded values.
         tests=("simulation/maps/test_flush.py::test_the_work_follows_the_writes_and_not_the_map",),
     ),
+    Break("a reminder of an entity that may hang"),
+    Break("a reminder of an entity that runs during a backup"),
+    Break("a schedule whose function doesn't take the time"),
     # Changes with an error
+    Break("`await node.stop()` on a `Node` that has never joined"),
+    Break("`remind` or `cancel` on a `Node` that has never joined"),
 )
 
 #: The differences of the API that a row allows.
