@@ -133,7 +133,9 @@ NEED_AN_ACCIDENT = ("simulation/pubsub/test_pubsub.py::test_many_subscribers_nee
 #: These helpers use the internals of a runtime's network and of a key's replies. So they must match today's code.
 HELPERS = ("tests/harness/process/processes.py", "tests/harness/storage/records.py")
 #: Private names that the release's tests use, and how today's code spells them: the file, the old text, the new text.
-RENAMED: tuple[tuple[str, str, str], ...] = ()
+RENAMED: tuple[tuple[str, str, str], ...] = (
+    ("tests/simulation/storage/test_saved_states.py", 'Replace(b"no key", b"state", True)', 'Delete(b"no key")'),
+)
 
 
 if __name__ == "__main__":
