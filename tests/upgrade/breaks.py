@@ -28,7 +28,10 @@ class Break:
 
 BREAKS: tuple[Break, ...] = (
     # Changes without an error
-    Break("`@method(idempotent=True)` in a pool"),
+    Break(
+        "`@method(idempotent=True)` in a pool",
+        tests=("cluster/registry/test_silent_workers.py::test_a_silent_worker_is_left_while_it_still_counts_as_alive",),
+    ),
     Break("a pool's server that restarts"),
     Break("a `set` or `frozenset` as a value of `where`"),
     Break("infinity or NaN in a reply"),
