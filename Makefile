@@ -181,7 +181,7 @@ oracle: setup newest  ## Random scripts on real OTP and on this library, which m
 workloads: setup  ## Clusters that work hard and have no faults, with their counts and budgets (SEEDS=1; as root, on real nodes too)
 	TEST_SEEDS=$(or $(SEEDS),1) $(PYTEST) -rP --show-capture=stdout $(call workers,auto) tests/workloads
 
-sim-states: setup  ## Saved states on simulated hosts with random faults (SEEDS=2000: some 90 minutes of CPU time)
+sim-states: setup  ## Saved states on simulated hosts with random faults (SEEDS=2000: some three hours of CPU time)
 	TEST_SEEDS=$(or $(SEEDS),2000) $(BIN)/python -m pytest -n auto tests/simulation/storage/test_histories.py
 
 kill-maps: setup  ## Kill all nodes with SIGKILL fifty times in the middle of acknowledged puts (some ten minutes)
