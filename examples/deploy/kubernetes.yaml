@@ -47,8 +47,10 @@ spec:
           env:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
-            - {name: BARREL_NAME, value: shop@$(POD_IP)}
-            - {name: BARREL_CONTACT_NODES, value: "dns:shop@shop"}
+            - name: POD_NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - {name: BARREL_NAME, value: shop-$(POD_NAMESPACE)@$(POD_IP)}
+            - {name: BARREL_CONTACT_NODES, value: "dns:shop-$(POD_NAMESPACE)@shop"}
             - {name: BARREL_ADMIN_NODES, value: ops@127.0.0.1}
             - {name: BARREL_CLUSTER_SECRET_FILE, value: /run/secrets/shop/cluster-secret}
           ports:

@@ -131,9 +131,9 @@ class Options(MembershipOptions):
     listen_port: int = 0
     """Port to bind: a UDP port over QUIC, else a TCP port. 0 takes a free port, as in OTP."""
     advertise_port: int | None = None
-    """UDP port at which others reach this node, if a container or a router publishes ``listen_port`` under another
-    number. It needs ``listen_port``, and rises with it in ``slots``. The node's name then has the outside host.
-    None: the port on which it listens."""
+    """UDP port at which others reach this node, if a container or a router publishes ``listen_port``. It needs
+    ``listen_port``, and rises with it in ``slots``. The node's name then has the outside host. If that is no local
+    address, the node listens on all. None: the port on which it listens."""
     observable: bool = False
     """Let other nodes look at this node, as ``barrel dashboard`` and ``barrel top`` do. They see names, numbers and
     some keys of entities, and can change nothing."""

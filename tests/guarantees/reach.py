@@ -6,6 +6,7 @@ import os
 
 from barrel_p2p import BarrelError, Entity, GenServer, Node, method, via
 from barrel_p2p.membership.service import Membership
+from barrel_p2p.observe.findings import problems_of
 from barrel_p2p.overlay.service import Overlay
 from harness.internals import service_of
 
@@ -62,6 +63,11 @@ async def ask(node, name, function, *args):
 
 def port(node):
     return node.listen_address[1]
+
+
+def has_closed_port(node):
+    """As ``barrel top`` and the dashboard learn it."""
+    return any(problem["what"] == "closed port" for problem in problems_of(node, node.statistics().metrics))
 
 
 def has_stated(node, name, ip):

@@ -12,7 +12,7 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from guarantees import reach
-from guarantees.hosts import COOKIE, each, until
+from guarantees.hosts import COOKIE, PORT, each, until
 from harness.logs import BLOCKED_LOOP
 from harness.os_process import Command
 from harness.paths import ROOT
@@ -147,6 +147,71 @@ async def test_each_node_calls_each_other_one(site, ports):
             await layout.contacts.pop().stop()
         assert await layout.failures() == []
         assert layout.wrong_names() == []
+
+
+class Containers(Layout):
+    """Each machine has containers with the same inner port, and the first ones are the contacts."""
+
+    async def start(self):
+        for machine in CONTACT_MACHINES:
+            self.workers[machine] = []
+            for name, port in zip(self.names_on(machine), (PORT, PORT + 1, PORT + 2), strict=True):
+                inside = self.site.switch.add_container(machine, inner_port=PORT, outer_port=port)
+                options = {"name": name, "advertise_port": port, "contact_nodes": self.contact_names}
+                self.workers[machine].append(await self.site.start(inside, reach.export, **options))
+        for machine in (0, 2):
+            self.clients.append(await self.site.client(machine, reach.export, contact_nodes=self.contact_names))
+
+    def names_on(self, machine):
+        return [self.site.name(machine), *(f"web-{n}@{self.address(machine)}" for n in range(2))]
+
+
+class PrivateNetwork(Layout):
+    """Each default route leads to a public network, and the contact's name needs the resolver."""
+
+    async def start(self):
+        for machine in range(3):
+            self.site.switch.add_public_network(machine)
+        self.contact_names = ["seed@10.99.1"]  # The resolver reads this as 10.99.0.1, and needs no name server for it.
+        options = {"contact_nodes": self.contact_names}
+        self.contacts.append(await self.site.start(0, reach.export, name=self.contact_names[0], **options))
+        await self.start_workers(1)
+        for machine in (1, 2):
+            self.clients.append(await self.site.client(machine, reach.export, **options))
+
+    def names_on(self, machine):
+        return super().names_on(machine)[:2]
+
+
+@pytest.mark.machines(3)
+@pytest.mark.parametrize("kind", [Containers, PrivateNetwork])
+async def test_each_node_calls_each_other_one_in_containers_and_on_a_private_network(site, kind):
+    layout = kind(site, "free", None)
+    await layout.start()
+    assert await layout.failures() == []
+    assert [text for host in site.started for _, _, text in host.heard["log"] if BLOCKED_LOOP not in text] == []
+
+
+@pytest.mark.machines(3)
+async def test_a_member_behind_a_firewall_is_told_until_another_machine_has_dialled_it(site):
+    contact = await site.start(0)
+    allow = "ct state established accept; iif lo accept"
+    site.switch.filter(1, f"table ip wall {{ chain rules {{ type filter hook input priority 0; {allow}; drop; }}; }}")
+    closed, reachable = [await site.start(machine, listen_port=0) for machine in (1, 2)]
+    port = await closed.do(reach.port)
+
+    def warnings(host):
+        return [text for _, _, text in host.heard["log"] if "open that port in the firewall" in text]
+
+    await until(lambda: warnings(closed))
+    assert f"can't dial its UDP port {port}" in warnings(closed)[0]
+    assert await each([contact, closed, reachable], reach.has_closed_port) == [False, True, False]
+
+    site.switch.filter(1, "flush ruleset")
+    client = await site.client(2, contact_nodes=[contact.name])
+    await client.do("connect", closed.name)
+    assert not await closed.do(reach.has_closed_port)
+    assert [len(warnings(host)) for host in (contact, closed, reachable)] == [0, 1, 0]
 
 
 @pytest.mark.machines(3)

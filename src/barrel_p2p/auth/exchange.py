@@ -382,15 +382,15 @@ _WITHOUT_SECRET = "A node without a secret admits only programs of its user that
 # The meaning of the acceptor's word for the dialer, and what to do.
 REFUSALS = {
     "key_mismatch": (
-        "it knows another key for our name, or its pin file for our name is damaged. Its log says which. If the nodes "
-        "have a cluster_secret, give all of them the same one. If our key really changed, its operator removes the old "
-        "pin (node.keys.unpin(our name), or the file trusted/<our name>.pub). If neither our key nor that file "
-        "changed, somebody else used our name"
+        "it knows another key for our name, or its pin file for our name is damaged. Its log says which. It may "
+        "belong to another cluster. If not, and the nodes have a cluster_secret, give all of them the same one. If our "
+        "key really changed, its operator removes the old pin (node.keys.unpin(our name), or the file "
+        "trusted/<our name>.pub). If neither our key nor that file changed, somebody else used our name"
     ),
     "untrusted_key": (
         "it has no key pinned for our name, and accepts no new one: it has a cluster_secret that differs from ours, is "
-        "in strict mode, or has no room for more pins. Give both nodes the same cluster_secret, or let its operator "
-        f"pin our key. {_WITHOUT_SECRET}"
+        "in strict mode, or has no room for more pins. It may belong to another cluster. If not, give both nodes the "
+        f"same cluster_secret, or let its operator pin our key. {_WITHOUT_SECRET}"
     ),
     "signature_invalid": (
         "our signature does not fit this connection. Something between us relays TLS, or a key is wrong"
@@ -449,5 +449,6 @@ def pin_fault(verdict: PinVerdict, peer: Atom, key: bytes) -> tuple[str, str]:
         )
     return "untrusted_key", (
         f"No key is pinned for {peer}, and this node accepts no other keys, because it has a cluster_secret or is in "
-        f"strict mode. If {peer} is a member, give both nodes the same cluster_secret. {_WITHOUT_SECRET}. {allow}"
+        f"strict mode. {peer} may belong to another cluster. If it is a member, give both nodes the same "
+        f"cluster_secret. {_WITHOUT_SECRET}. {allow}"
     )

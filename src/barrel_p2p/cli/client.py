@@ -218,6 +218,7 @@ async def _run_client(
         name = arguments.own_name or f"{alive}@{await own_host(host_of(target), options)}"
         node = Node(name, **_node_options(found, options, data_dir, joins=joins))
         node._is_command = True
+        node._usual_port = options.listen_port
         if given_dir is None and not options.uses_user_secret:  # That secret needs no pins, and must move none.
             node._data_dir.keys = home() / "keys"  # all seats share the key and the pins
         async with node:

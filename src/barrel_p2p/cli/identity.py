@@ -28,7 +28,7 @@ from barrel_p2p.disk.directory import DataDir, DirectoryInUse
 from barrel_p2p.disk.files import alone_in, make_private_directory, unusable
 from barrel_p2p.net.discovery.dns import resolve_host
 from barrel_p2p.net.discovery.lookup import resolved
-from barrel_p2p.node.client import own_address
+from barrel_p2p.node.client_address import own_address
 from barrel_p2p.options import Options
 from barrel_p2p.support.platform import permissions
 from barrel_p2p.term.node_name import LOCALHOST, LOOPBACK

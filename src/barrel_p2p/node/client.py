@@ -9,11 +9,11 @@ at any time, so a running client has its key and its pins in memory.
 from __future__ import annotations
 
 import contextlib
-import ipaddress
 import os
 import shutil
 import tempfile
 import time
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, Unpack
 
@@ -23,12 +23,11 @@ from barrel_p2p.copies.first_copy import FirstCopy
 from barrel_p2p.disk.directory import DataDir
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.groups.service import GROUPS
-from barrel_p2p.net.host_watch import source_address
+from barrel_p2p.node.client_address import first_host, place_by_dns
 from barrel_p2p.node.config import without_those_of_the_node
 from barrel_p2p.node.config.node_options import NodeOptions
 from barrel_p2p.node.config.settings import checked_options
 from barrel_p2p.node.node import PING_S, Node
-from barrel_p2p.options import Options
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.registry.service import REGISTRY
@@ -36,11 +35,9 @@ from barrel_p2p.replication.service import Replication
 from barrel_p2p.support.executors import in_own_thread
 from barrel_p2p.support.platform import permissions
 from barrel_p2p.support.private_frames import private_frames
-from barrel_p2p.term.node_name import FINGERPRINT_DIGITS, LOCALHOST, LOOPBACK, host_of
+from barrel_p2p.term.node_name import FINGERPRINT_DIGITS, host_of
 from barrel_p2p.term.types import Atom
 
-ELSEWHERE: Final = "192.0.2.1"  # an address of RFC 5737 that belongs to nobody: packets to it take the default route
-ELSEWHERE_IPV6: Final = "2001:db8::1"  # the same, of RFC 3849
 PREFIX: Final = "barrel-p2p-client-"  # of temporary directories
 JOIN_S: Final = 10  # enough for nodes that start at the same time
 RETRY_MS: Final = 1_000  # until the contacts are tried again
@@ -60,7 +57,10 @@ def client(**options: Unpack[NodeOptions]) -> Node:
     finds services by their names. It owns no keys of ``node.placement``, and doesn't vote. Nodes of this library don't
     pin its key. It forgets the keys that it has pinned itself.
 
-    A client that starts in a forked child gets a new name there. For blocking code, use ``barrel_p2p.sync.client``.
+    Its name has the address from which it reaches its first contact. So the name can change at the start, if that
+    contact has a DNS name. A client that starts in a forked child gets a new name there.
+
+    For blocking code, use ``barrel_p2p.sync.client``.
 
     In a notebook, use ``await node.start()`` and ``await node.stop()`` instead of the block.
 
@@ -113,24 +113,29 @@ class Client(BaseClient):
 
     def __init__(self, **options: Unpack[NodeOptions]) -> None:
         self._directory: Path | None = None
+        self._usual_port = options.get("listen_port", 0)
         options = without_those_of_the_node(options)
         if "name" in options:
             raise ConfigError("a client makes up its own name: use Node for a node with a given name", "name")
-        super().__init__(self._new_identity(_own_host(checked_options(options))), **options)
-
-    def _new_identity(self, host: str) -> Atom:
-        """Make a key, and return the name that belongs to it."""
         self._identity = Identity.generate()
+        super().__init__(self._name_at(first_host(checked_options(options))), **options)
+        self._given_options = self.options
+
+    def _name_at(self, host: str) -> Atom:
         return Atom(f"client-{fingerprint_hex(self._identity.public_key)[:FINGERPRINT_DIGITS]}@{host}")
 
     async def start(self) -> None:
         if self._process != os.getpid():  # else all workers of a web server would have one name and one key
             if self._directory is not None:
                 raise ConfigError("this client was started before a fork: start it in the child, or make a new one")
-            self.name = self._new_identity(host_of(self.name))
+            self._identity = Identity.generate()
+            self.name = self._name_at(host_of(self.name))
         await super().start()
 
     async def _start(self, stack: contextlib.AsyncExitStack) -> None:
+        if (place := await place_by_dns(self._given_options)) is not None:
+            self.name = self._name_at(place.host)
+            self.options = replace(self._given_options, listen_host=place.listen_host)
         stack.push_async_callback(in_own_thread, self._remove_directory)
         await in_own_thread(self._make_directory)
         await super()._start(stack)
@@ -158,33 +163,6 @@ async def await_services_and_groups(node: Node) -> None:
     for name in (REGISTRY, GROUPS):  # a program can't tell a part from the whole. A silent peer is given up
         await replication.filled(name)
     await node._service(FirstCopy).ask_members()
-
-
-def own_address(target: str) -> str | None:
-    """The address of this host that packets to an IP address leave from. None if there is no route."""
-    return source_address((target, 9))
-
-
-def _own_host(options: Options) -> str:
-    """The host at which the first known node finds this one. This host alone if no node is known."""
-    listen = options.listen_host or "0.0.0.0"
-    if listen not in ("0.0.0.0", "::"):
-        return listen
-    for name in (*options.contact_nodes, *options.peers):
-        host = host_of(name)
-        if host.lower() == LOCALHOST:
-            return LOOPBACK
-        try:
-            target = str(ipaddress.ip_address(host))
-        except ValueError:
-            if options.uses_user_secret:  # The name must belong to this machine.
-                return LOOPBACK
-            target = ELSEWHERE  # resolving a host name could take seconds
-        address = own_address(target)
-        if address is None and name.startswith("dns:"):  # Without IPv4, such contacts have IPv6 in their names too.
-            address = own_address(ELSEWHERE_IPV6)
-        return address or LOOPBACK
-    return LOOPBACK
 
 
 def _remove_left() -> None:

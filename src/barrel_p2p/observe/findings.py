@@ -17,6 +17,7 @@ from barrel_p2p.cluster.reminders.service import RemindersService
 from barrel_p2p.entities.hosting.driver import HostDriver
 from barrel_p2p.entities.service import EntitiesService
 from barrel_p2p.membership.peer import PathState
+from barrel_p2p.membership.port_probe import PortProbe
 from barrel_p2p.membership.service import Membership
 from barrel_p2p.metrics.instruments import CALL_DURATION, CALLS, DAMAGED_ROWS
 from barrel_p2p.metrics.telemetry import Distribution, Metric
@@ -45,10 +46,10 @@ MAX_DETAIL: Final = 200
 
 #: The most urgent first.
 URGENCY: Final = (
-    "no answer", "vanished", "dead", "silent", "failed", "missing", "no host", "unreachable", "disk fails", "damaged",
-    "unready", "stuck", "crashing", "restarting", "calls fail", "rejected", "reminder fails", "schedule fails",
-    "backlog", "overloaded", "blocking", "behind", "slow loop", "long mailbox", "busy link", "bad data",
-    "reminder late",
+    "no answer", "vanished", "dead", "silent", "failed", "missing", "no host", "unreachable", "closed port",
+    "disk fails", "damaged", "unready", "stuck", "crashing", "restarting", "calls fail", "rejected", "reminder fails",
+    "schedule fails", "backlog", "overloaded", "blocking", "behind", "slow loop", "long mailbox", "busy link",
+    "bad data", "reminder late",
 )  # fmt: skip
 
 
@@ -115,6 +116,8 @@ def _of_the_node(node: Node, metrics: Mapping[str, Metric]) -> Iterator[Finding]
     name = str(node.name)
     if not node.ready:
         yield from (Finding("unready", name, reason) for reason in node._unready_reasons())
+    if (probe := node._services.find(PortProbe)) is not None and probe.fault is not None:
+        yield Finding("closed port", name, probe.fault)
     if node._kernel.disk.is_full():
         yield Finding("disk fails", name, "its disk is full: free some space there, or enlarge it")
     for kind, store in node._service(EmbeddedStore).kinds.items():

@@ -21,6 +21,7 @@ from barrel_p2p.node.client import PREFIX
 from barrel_p2p.node.config import load
 from harness.cluster import Cluster
 from harness.internals import service_of
+from harness.net.ports import reserve_port
 from harness.paths import ROOT
 from harness.process.processes import Echo
 from harness.waiting import until
@@ -212,6 +213,28 @@ async def test_a_client_leaves_the_directory_the_port_and_the_ready_file_to_the_
         barrel_p2p.client(name="ops@127.0.0.1")
     with pytest.raises(ConfigError, match="a client keeps no data"):
         barrel_p2p.client(**load() | {"data_dir": "other"})
+
+
+async def test_a_client_finds_its_contact_at_the_port_of_the_shared_file(tmp_path, monkeypatch) -> None:
+    config = tmp_path / "node.toml"
+    config.write_text(f'listen_port = {reserve_port()}\ncontact_nodes = ["seed@127.0.0.1"]\n')
+    monkeypatch.setenv("BARREL_CONFIG", str(config))
+    options = load() | {"discovery_dir": None}
+    async with Node("seed@127.0.0.1", data_dir=tmp_path / "seed", **options), barrel_p2p.client(**options) as client:
+        assert client.members() == ["seed@127.0.0.1"]
+
+
+@pytest.mark.parametrize("addresses", [["127.0.1.1"], []], ids=["the machine's own name", "no record"])
+async def test_a_client_whose_contact_has_no_far_address_listens_on_all(monkeypatch, addresses) -> None:
+    async def resolve(host):
+        return addresses
+
+    monkeypatch.setattr("barrel_p2p.node.client_address.resolve_host", resolve)
+    peers = {"seed@box.invalid": ("box.invalid", 9)}
+    async with barrel_p2p.client(peers=peers, cluster_secret="chosen" * 6) as far:
+        assert far.listen_address[0] in ("0.0.0.0", "::")
+    async with barrel_p2p.client(peers=peers) as local:
+        assert local.listen_address[0] == "127.0.0.1"
 
 
 async def test_a_client_has_a_ready_file_only_while_no_named_node_has_it(cluster: Cluster, tmp_path: Path) -> None:

@@ -20,6 +20,7 @@ import subprocess
 import sys
 from collections.abc import Collection
 
+from harness import needs
 from harness.net import slow_link
 from harness.net.slow_link import Shape
 from harness.net.wire import Host, Namespaces, do
@@ -90,6 +91,47 @@ class Switch(Namespaces):
         new = self.hosts[number] = Host(old.namespace, f"10.99.0.{next(self._next)}", old.device)
         do("ip", "-n", old.namespace, "address", "del", f"{old.address}/24", "dev", old.device)
         do("ip", "-n", old.namespace, "address", "add", f"{new.address}/24", "dev", old.device)
+
+    def filter(self, number: int, rules: str) -> None:
+        """Add rules of nftables to a host."""
+        command = [*self.hosts[number].inside, needs.program("nft"), "-f", "-"]
+        subprocess.run(command, input=rules, text=True, check=True)
+
+    def add_container(self, number: int, *, inner_port: int, outer_port: int) -> int:
+        """Add a container to a host, and publish one UDP port as Docker does. Return its number among the hosts.
+
+        Its ``address`` is that of its host. The containers of different hosts have the same inner addresses.
+        """
+        host = self.hosts[number]
+        container = Host(f"{self._name}-{len(self.hosts)}", host.address, "eth0")
+        index = sum(other.address == host.address for other in self.hosts)
+        network, device = f"172.17.{index}", f"docker{index}"
+        self._add(container.namespace)
+        ends = [device, "netns", host.namespace, "type", "veth", "peer", "name", "eth0", "netns", container.namespace]
+        do("ip", "link", "add", *ends)
+        Host(host.namespace, f"{network}.1", device).bring_up()
+        Host(container.namespace, f"{network}.2", "eth0").bring_up()
+        do("ip", "-n", container.namespace, "route", "add", "default", "via", f"{network}.1")
+        do(*host.inside, "sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward")
+        publish = f"ip daddr {host.address} udp dport {outer_port} dnat to {network}.2:{inner_port}"
+        self.filter(
+            number,
+            f"""table ip {device} {{
+                chain from_others {{ type nat hook prerouting priority -100; {publish}; }}
+                chain from_host {{ type nat hook output priority -100; {publish}; }}
+                chain to_others {{ type nat hook postrouting priority 100; ip saddr {network}.2 masquerade; }}
+            }}""",
+        )
+        self.hosts.append(container)
+        return len(self.hosts) - 1
+
+    def add_public_network(self, number: int) -> None:
+        """Give a host a second address, with the default route. No other host can reach that address."""
+        namespace = self.hosts[number].namespace
+        do("ip", "-n", namespace, "link", "add", "public", "type", "veth", "peer", "name", "internet")
+        Host(namespace, f"198.51.100.{number + 1}", "public").bring_up()
+        do("ip", "-n", namespace, "link", "set", "internet", "up")
+        do("ip", "-n", namespace, "route", "add", "default", "via", "198.51.100.254")
 
     def _build(self) -> None:
         self._add(self._middle)

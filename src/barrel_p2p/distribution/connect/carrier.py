@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import ipaddress
 import logging
 import socket
 from abc import ABC, abstractmethod
@@ -31,9 +30,9 @@ from barrel_p2p.errors import BarrelError, ConfigError, NotConnected
 from barrel_p2p.net.connection import Connection
 from barrel_p2p.net.discovery.dns import HostResolver
 from barrel_p2p.net.discovery.locator import Locator
-from barrel_p2p.net.discovery.lookup import FURTHER_ADDRESS_S, Found, addresses_of, resolved
+from barrel_p2p.net.discovery.lookup import FURTHER_ADDRESS_S, Found, addresses_of, is_ip, resolved
 from barrel_p2p.net.discovery.slots import Slot
-from barrel_p2p.net.host_watch import DISCARD_PORT, source_address
+from barrel_p2p.net.host_watch import DISCARD_PORT, has_address, source_address
 from barrel_p2p.net.inbox import Scheduler
 from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.tcp import TcpTransport
@@ -57,6 +56,8 @@ class Carrier(ABC):
         is_client: The role that this node announces.
         is_command: This node is that of a ``barrel`` command, and so a client too.
         slot: The slot of this node, which knows the other workers and their ports.
+        usual_port: The guess for a node whose port is unknown, or 0. It is ``listen_port``, also if a client has left
+            that port to the node of its machine.
         cork: Postpones the flushes of a QUIC transport, once ``start`` was called.
     """
 
@@ -74,6 +75,7 @@ class Carrier(ABC):
     ) -> None:
         self.keys: NodeKeys | None = None
         self.is_client = has_ephemeral_name(name)
+        self.usual_port = options.listen_port
         self._name = name
         self._options = options
         self._dials = Dials()
@@ -314,17 +316,24 @@ class Carrier(ABC):
             )
 
     async def _host_of_name(self) -> str:
-        """Return the IP address in the node's name. A host name can belong to any address of this host, so take all."""
+        """Return the IP address in the node's name, or all addresses if that may not be one of this host.
+
+        A host name can belong to any address. Behind a published port, the name has the address of the outside.
+        """
         host = host_of(self._name)
         if host.lower() == LOCALHOST:
             return LOOPBACK
-        try:
-            return str(ipaddress.ip_address(host))
-        except ValueError:
-            found = await resolved(host, self._resolve)
-            if not found:  # The name may get its records later, and of either family.
-                return "::" if socket.has_dualstack_ipv6() else "0.0.0.0"
-            return "::" if all(":" in address for address in found) else "0.0.0.0"
+        found = await resolved(host, self._resolve)
+        if is_ip(host) and (self._options.advertise_port is None or has_address(host)):
+            return found[0]
+        return all_addresses(found)
+
+
+def all_addresses(found: list[str]) -> str:
+    """The wildcard address for a name with these addresses. Without any, it may get records of either family later."""
+    if not found:
+        return "::" if socket.has_dualstack_ipv6() else "0.0.0.0"
+    return "::" if all(":" in address for address in found) else "0.0.0.0"
 
 
 def _needs_secret(name: Atom, cause: str) -> ConfigError:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Final
 
@@ -18,6 +18,7 @@ from barrel_p2p.auth.pin_writer import PinWriter
 from barrel_p2p.auth.user_secret import UserSecret, keep_in_place, user_secret
 from barrel_p2p.disk.worker import LocalWorker
 from barrel_p2p.distribution.connect.carrier import Carrier, log
+from barrel_p2p.distribution.connect.dials import NOT_THERE
 from barrel_p2p.distribution.connect.establish import HandshakeOwner, MakeChannel
 from barrel_p2p.distribution.connect.establish_quic import QuicAccepting, QuicDialing, QuicSettings
 from barrel_p2p.distribution.connect.handshake import Framing
@@ -25,7 +26,8 @@ from barrel_p2p.distribution.flags import Flags
 from barrel_p2p.distribution.routine import routine_level
 from barrel_p2p.errors import ConfigError, NotConnected
 from barrel_p2p.net import certificate, reset_key
-from barrel_p2p.net.discovery.lookup import Discovery, Found
+from barrel_p2p.net.connection import GAVE_WAY
+from barrel_p2p.net.discovery.lookup import Discovery, Found, Source
 from barrel_p2p.net.host_watch import has_address
 from barrel_p2p.net.quic import QuicTransport
 from barrel_p2p.net.quic_connection import QuicConnection
@@ -94,7 +96,7 @@ class QuicCarrier(Carrier):
         )
         common = self._make_settings(creation, owner, make_channel, Framing.RAW, Flags(0))
         self._settings = QuicSettings(**asdict(common), auth=auth, pins=self.pin_writer)
-        port_of = None if self.slot is None else self.slot.port_of
+        port_of = (lambda _: self.usual_port) if self.slot is None else self.slot.port_of
         self._discovery = Discovery(
             options, options.discovery_dir, own_name=self._name, port_of=port_of, resolve=self._resolve
         )
@@ -122,8 +124,13 @@ class QuicCarrier(Carrier):
         return address
 
     def _publish(self, address: Address) -> None:
-        self._discovery.publish(self._name, address)
+        self._discovery.publish(self._name, self._from_outside(address))
         self._published = address
+
+    def _from_outside(self, address: Address) -> Address:
+        """Where others reach a node that listens at this address."""
+        port = self._options.advertise_port
+        return address if port is None else (host_of(self._name), port)
 
     def _secret_origin(self) -> str:
         if self._user_secret is not None:
@@ -171,18 +178,47 @@ class QuicCarrier(Carrier):
             self.trust.close()
         finally:
             if published is not None:
-                self._discovery.unpublish(self._name, published)
+                self._discovery.unpublish(self._name, self._from_outside(published))
 
     async def _lookup(self, name: Atom) -> Found:
         return await self.locator.lookup(name, self._discovery.lookup)
 
+    async def closed_port_of(self, name: Atom) -> int | None:
+        """Dial the address that a node has stated, and return its port if nobody answers there.
+
+        Each dial has a new socket, so a stateful firewall takes it for no answer. The user's settings may lead another
+        way than those of other nodes, so a node that has them doesn't judge.
+        """
+        with suppress(NotConnected, OSError):
+            found = await self._lookup(name)
+            if found.source is Source.STATED and self._options.on_address is None:
+                _, port = found.addresses[0]
+                stated = [address for address in (*found.addresses, *found.fallbacks) if address[1] == port]
+                answers = await asyncio.gather(*map(self._answers, dict.fromkeys(stated)))
+                return None if any(answers) else port
+        return None
+
+    async def _answers(self, address: Address) -> bool:
+        assert self._transport is not None
+        try:
+            connection = await self._transport.dial(*address, timeout=self._options.setup_timeout_ms / 1000)
+        except NotConnected as error:
+            return error.reason not in NOT_THERE
+        connection.close(GAVE_WAY, "only the port was probed")
+        return True
+
     def _listens_at(self, address: Address) -> bool:
-        if self._published is None or address[1] != self._published[1]:
+        """Behind a published port, the inner port at the host in the name may be that of another container."""
+        if self._published is None:
             return False
-        host, own_host = address[0], self._published[0]
-        if own_host in ("0.0.0.0", "::"):
-            return host in (LOOPBACK, host_of(self._name)) or has_address(host)
-        return host == own_host
+        own_host, own_port = self._published
+        outer_port = self._options.advertise_port or own_port
+        host, port = address
+        if own_host not in ("0.0.0.0", "::"):
+            return address == self._published
+        if address == (host_of(self._name), outer_port):
+            return True
+        return port == own_port and (host == LOOPBACK or has_address(host))
 
     async def _connect_to(self, name: Atom, address: Address, way: Way) -> QuicConnection:
         assert self._transport is not None
