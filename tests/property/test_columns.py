@@ -2,7 +2,11 @@
 
 import zlib
 from contextlib import suppress
+from dataclasses import dataclass
+from datetime import date
 from random import Random
+from typing import Any
+from uuid import UUID
 
 import pytest
 from hypothesis import given
@@ -62,6 +66,30 @@ def test_columns_their_slices_and_the_map_form_merge_alike(seed):
             sliced.merge(part, now)
         assert contents(whole) == contents(sliced) == contents(as_maps)
         assert whole.root() == sliced.root() == as_maps.root()
+
+
+@dataclass(frozen=True)
+class Box:
+    part: Any
+
+
+@pytest.mark.parametrize("none_atom", ["undefined", "nil"])
+@pytest.mark.parametrize("seed", seeds(3, for_release=100))
+def test_a_node_without_columns_gets_the_term_of_the_objects_and_its_echo_changes_nothing(seed, none_atom):
+    rng = Random(seed)
+    ours, erlang = Codec(exact_empty_str=True, none_atom=none_atom), Codec(none_atom=none_atom)
+    wrappers = [Box, lambda part: (part, ""), lambda part: frozenset([part, Box(1)])]
+    for key in range(20):
+        value = rng.choice(["", None, UUID(int=7), date(2027, 1, 1), frozenset()])
+        for wrap in rng.choices(wrappers, k=rng.randrange(4)):
+            value = wrap(value)
+        value = rng.choice([value, {value: [value]}, {value}])
+        state = MapState(HERE, NOW, rules=Rules(codec=ours))
+        (delta,) = state.write(Put(key, ours.encode(value)), NOW).broadcast
+        term = in_map_form(delta, ours)
+        for codec in ours, erlang:
+            assert codec.canonical(term[key][1], texts=True) == codec.canonical(value, texts=True)
+            assert not state.merge(codec.decode(codec.encode(term)), NOW).changes
 
 
 def nested(levels):

@@ -28,11 +28,16 @@ def has_objects(data: bytes) -> bool:
     return data.find(_STRUCT_BYTES) >= 0  # ``in`` takes twice as long.
 
 
-def require_frozen(data: bytes, codec: Codec) -> None:
+def require_frozen(outermost: type, data: bytes, codec: Codec) -> None:
     """Raise TypeError for an object whose fields can be assigned, because such a change would reach no node.
 
-    The names of the classes decide most cases. Only the others need the objects that a reader would get.
+    ``data`` is an encoded value of the class ``outermost``. The classes that it names decide most cases. Only the
+    others need the objects that a reader would get.
     """
+    count = data.count(_STRUCT_BYTES)
+    # An unregistered named tuple travels without its name, so the only object may be one of its items.
+    if not count or (count == 1 and _is_frozen_data(cast(Any, outermost)) and not issubclass(outermost, tuple)):
+        return
     if all(map(_names_frozen_class, data.split(_STRUCT_BYTES)[1:])):
         return
     for each in _parts(codec.decode(data)):

@@ -50,8 +50,8 @@ class Views:
     def encode(self, value: Any) -> bytes:
         """The bytes of a value that the program writes. Raises EncodeError, or TypeError unless it is frozen."""
         data = self._encode(value)
-        if type(value) not in FIXED and has_objects(data):
-            require_frozen(data, self._codec)
+        if type(value) not in FIXED:
+            require_frozen(type(value), data, self._codec)
         return data
 
     def read(self, entry: Packed) -> Any:
@@ -63,12 +63,13 @@ class Views:
 
     def _make_view(self, entry: Packed) -> Any:
         data = entry.content
-        value = decode_held(self._codec, data)
+        may_have_objects = has_objects(data)
+        value = decode_held(self._codec, data) if may_have_objects else self._codec.decode(data)
         if type(value) in (bytes, str) and len(data) >= LONG_BYTES:
             entry.hold_only(value)
             return value
         if type(value) not in FIXED:
-            if has_objects(data):
+            if may_have_objects:
                 entry.unknown_fields = unknown_fields_in(value)
             if not can_be_shared(value):
                 return read_only(value)

@@ -7,16 +7,14 @@ An *index* is the ``term_key`` of a name. No table here is in a cycle, so the ga
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import deque
 from collections.abc import Hashable
-from operator import attrgetter
-from typing import Final
+from itertools import chain
 
-from barrel_p2p.replication.entry import Entry
+from barrel_p2p.replication.entry import Entry, key_of, node_of, stamp_of, value_of
 from barrel_p2p.term.codec import untrack
 from barrel_p2p.term.keys import is_same_term
 from barrel_p2p.term.types import Atom
-
-_node_of: Final = attrgetter("node")
 
 
 class OwnedIndex:
@@ -46,6 +44,18 @@ class OwnedIndex:
         untrack(entries)
         untrack(entry.key)
         untrack(entry.value)
+
+    def add_run(self, indexes: list[Hashable], node: Atom, entries: list[Entry]) -> bool:
+        """``add`` and ``show`` new entries of a node, unless one of their names is shown. Return whether it is done."""
+        if not self.shown.keys().isdisjoint(indexes):
+            return False
+        of_node, singles = self.of_node.setdefault(node, {}), list(zip(entries))
+        self.checksums[node] = self.checksums.get(node, 0) + sum(map(stamp_of, entries))
+        of_node.update(zip(indexes, entries, strict=True))
+        self.shown.update(zip(indexes, singles, strict=True))
+        containers = chain(singles, map(key_of, entries), map(value_of, entries), (of_node, self.shown))
+        deque(map(untrack, containers), maxlen=0)
+        return True
 
     def remove(self, index: Hashable, node: Atom) -> None:
         """Remove an entry. The caller hides it."""
@@ -89,7 +99,7 @@ class OwnedIndex:
 
 def _split(entries: tuple[Entry, ...], node: Atom) -> tuple[tuple[Entry, ...], Entry | None, tuple[Entry, ...]]:
     """The entries before that of a node, its own, and those after it."""
-    at = bisect_left(entries, node, key=_node_of)
+    at = bisect_left(entries, node, key=node_of)
     if at < len(entries) and entries[at].node == node:
         return entries[:at], entries[at], entries[at + 1 :]
     return entries[:at], None, entries[at:]

@@ -33,8 +33,8 @@ An Erlang node doesn't remove the entries of its former incarnation. Python node
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Hashable, Iterator, Mapping, Sequence
-from itertools import islice
-from operator import itemgetter
+from itertools import islice, repeat
+from operator import attrgetter, itemgetter
 from typing import Any, Final, Literal, Protocol, Required, TypedDict
 
 from msgspec import Struct
@@ -44,7 +44,7 @@ from barrel_p2p.membership.owned_index import OwnedIndex
 from barrel_p2p.options import MAX_SHARE_BYTES
 from barrel_p2p.replication import hlc
 from barrel_p2p.replication.crdt import Applied
-from barrel_p2p.replication.entry import Entry, tombstone
+from barrel_p2p.replication.entry import Entry, key_of, tombstone, value_of
 from barrel_p2p.replication.hlc import MAX_AHEAD_MS, Clock, pack, successor
 from barrel_p2p.replication.map_state import MapState, Put, Remove
 from barrel_p2p.replication.ormap import Change
@@ -66,6 +66,9 @@ MAX_OVERRULED: Final = 1000
 REVIEWED_AT_ONCE: Final = 200  # entries; with their events, they take about two milliseconds
 
 RAISE_LIMIT: Final = "or raise max_share_bytes on all nodes"
+
+_old_of: Final = attrgetter("old")
+_incarnation_of: Final = attrgetter("node", "creation")
 
 Alive = Callable[[Atom], bool]
 Fate = Literal["keep", "reap", "drop"]
@@ -133,6 +136,14 @@ class _Review(Struct):
     then: Fate
 
 
+class _Run(Struct):
+    """A run of valid entries of one living incarnation, with their names."""
+
+    node: Atom
+    entries: list[Entry]
+    names: Sequence[Any]
+
+
 class OwnedMap:
     """The map as one node knows it. The changes of all methods are ``EntryChanged``.
 
@@ -183,7 +194,7 @@ class OwnedMap:
             node,
             wall_ms,
             clock=clock,
-            rules=Rules(check=self._check, max_value_bytes=max_value_bytes),
+            rules=Rules(check=self._check, passes_run=self._passes_run, max_value_bytes=max_value_bytes),
             max_entries=max_entries or shares * share,
             max_bytes=shares * share,
             share=share,
@@ -208,6 +219,7 @@ class OwnedMap:
         # An entry stays until the next merge.
         # Also for one delta only: whether each of its incarnations is current.
         self._verdicts: dict[tuple[Atom, int | None], bool] = {}
+        self._run: _Run | None = None  # likewise
 
     # --- looking up ---------------------------------------------------------------------------------------------------
 
@@ -305,6 +317,9 @@ class OwnedMap:
         self._abandoned = []
         self._verdicts = {}
         applied = self.state.merge(delta, wall_ms)
+        run, self._run = self._run, None
+        if run is not None and self._index_run(run, applied):
+            return applied
         applied.changes = self._indexed(applied.changes, wall_ms, are_current=all(self._verdicts.values()))
         if self._disputed:
             overruled = [self._written_over(name, stamp, wall_ms) for name, stamp in self._disputed]
@@ -323,6 +338,35 @@ class OwnedMap:
             applied.changes += self._indexed(removed.changes, wall_ms)
             applied.broadcast.append(delta)
             applied.merged.append(delta)
+
+    def _passes_run(self, entries: list[Entry]) -> bool:
+        """Whether these are valid entries of one living incarnation of another node."""
+        node, keys = entries[0].node, list(map(key_of, entries))
+        if node is None or node == self._node or set(map(type, keys)) != {tuple} or set(map(len, keys)) != {2}:
+            return False
+        names, owners = zip(*keys, strict=True)
+        if set(map(type, owners)) != {Atom} or set(owners) != {node}:
+            return False
+        try:
+            are_names = self._is_name is None or all(map(self._is_name, names))
+            if not (are_names and all(map(self._is_valid, map(value_of, entries), names, repeat(node)))):
+                return False
+        except Exception:  # The check of each entry finds the one that is at fault.
+            return False
+        if self._pid_of is not None and len(set(map(_incarnation_of, map(self._pid_of, entries)))) > 1:
+            return False
+        if self._is_of_current_incarnation(entries[0], node):
+            self._run = _Run(node, entries, names)
+        return self._run is not None
+
+    def _index_run(self, run: _Run, applied: Applied) -> bool:
+        """``_indexed``, if the merge has added each entry under a new name. Return whether that is so."""
+        if len(applied.changes) != len(run.entries) or any(map(_old_of, applied.changes)):
+            return False
+        if not self._index.add_run(list(map(term_key, run.names)), run.node, run.entries):
+            return False
+        applied.changes = [EntryChanged(name, run.node, "shown") for name in run.names]
+        return True
 
     def _check(self, entry: Entry) -> str | None:
         key, value = entry.key, entry.value

@@ -17,11 +17,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import repeat
-from operator import attrgetter
 from typing import Any, Final
 
 from barrel_p2p._native import STAMP_BYTES
-from barrel_p2p.replication.entry import Entry, Packed, dots_term
+from barrel_p2p.replication.entry import Entry, Packed, dots_term, key_of, more_of, node_of, stamp_of, value_of
 from barrel_p2p.term.types import Atom
 
 COLUMNS: Final = Atom("$barrel_p2p_columns")
@@ -29,23 +28,21 @@ _NONE: Final = 0  # Nodes may differ in the atom that stands for None.
 
 Columns = tuple[Atom, bool, list[Any], list[Any], Any, bytes, Any]
 
-_key, _value, _node, _stamp, _more = map(attrgetter, ("key", "value", "node", "stamp", "more"))
-
 
 def write_columns(entries: Sequence[Entry]) -> Columns:
     """There is at least one entry, and each has another key."""
     are_encoded = Packed in map(type, entries)
-    values = list(map(_value, entries))
+    values = list(map(value_of, entries))
     if are_encoded and not all(values):
         values = [entry.content or _NONE for entry in entries]
-    nodes = list(map(_node, entries))
+    nodes = list(map(node_of, entries))
     has_one_writer = nodes.count(nodes[0]) == len(nodes)
     writers = (nodes[0] or _NONE) if has_one_writer else [node or _NONE for node in nodes]
-    stamps = b"".join(map(int.to_bytes, map(_stamp, entries), repeat(STAMP_BYTES)))
+    stamps = b"".join(map(int.to_bytes, map(stamp_of, entries), repeat(STAMP_BYTES)))
     others: Any = _NONE
-    if any(map(_more, entries)):
+    if any(map(more_of, entries)):
         others = [dots_term(entry.more) if entry.more else _NONE for entry in entries]
-    return COLUMNS, are_encoded, list(map(_key, entries)), values, writers, stamps, others
+    return COLUMNS, are_encoded, list(map(key_of, entries)), values, writers, stamps, others
 
 
 def is_columns(delta: Any) -> bool:

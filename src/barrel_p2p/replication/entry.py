@@ -17,7 +17,8 @@ keeps the latest of them, because ``prune_on_peer_down`` spares a key that a sec
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping
+from collections.abc import Hashable, Mapping, Sequence
+from operator import attrgetter
 from typing import Any, Final
 
 from msgspec import Struct
@@ -27,16 +28,22 @@ from barrel_p2p.replication.hlc import DAY, to_term
 from barrel_p2p.term.codec import Codec
 from barrel_p2p.term.keys import canonical, is_same, term_key
 from barrel_p2p.term.size import weigh
-from barrel_p2p.term.stored import decode_without_objects
+from barrel_p2p.term.stored import decode_to_pass_on
 from barrel_p2p.term.types import Atom
 
 MAX_NODES: Final = 64  # dots that an entry keeps; hardly ever do more nodes share a key
 BUCKETS: Final = 1024  # of keys, by the upper 10 bits of the key's hash
 BUCKET_SHIFT: Final = 54
 OVERHEAD_BYTES: Final = 240  # of an entry and its places in the tables, beside its key and value
+MIN_RUN: Final = 8  # entries. Fewer are quicker one by one.
 UNREAD: Final = object()  # in place of a view
 
 _codec: Final = Codec(exact_empty_str=True, max_bytes=(1 << 32) - 1)
+
+#: With ``map``, these take a column out of many entries without a loop in Python.
+key_of, index_of, value_of, node_of, stamp_of, more_of, bytes_of = map(
+    attrgetter, ("key", "index", "value", "node", "stamp", "more", "size")
+)
 
 
 class Entry(Struct, eq=False, gc=False):
@@ -127,6 +134,17 @@ def tombstone(key: Any, stamp: int) -> Entry:
     return Entry(key, term_key(key), None, None, stamp)
 
 
+def is_run(entries: Sequence[Entry]) -> bool:
+    """Whether these are many small values of one writer, without other dots. Most entries arrive in such *runs*.
+
+    A run is checked, merged and indexed in bulk. Each of these steps declines what it can't do, and leaves that to the
+    general rule, which gives the same result.
+    """
+    if len(entries) < MIN_RUN or entries[0].node is None:
+        return False
+    return len(set(map(node_of, entries))) == 1 and all(map(bytes_of, entries)) and not any(map(more_of, entries))
+
+
 def dots_term(dots: Mapping[Atom, int]) -> dict[tuple[Atom, Any], bool]:
     """``#{{Node, Timestamp} => true}``."""
     return {(node, to_term(stamp)): True for node, stamp in dots.items()}
@@ -192,7 +210,7 @@ def _greater(one: Entry, other: Entry) -> bool:
 
 def _rank(entry: Entry) -> bytes:
     """One value may have several encodings, for example after its way through an Erlang node."""
-    return canonical(decode_without_objects(_codec, entry.content) if type(entry) is Packed else entry.value)
+    return canonical(decode_to_pass_on(_codec, entry.content) if type(entry) is Packed else entry.value)
 
 
 def bucket_shift(count: int) -> int:

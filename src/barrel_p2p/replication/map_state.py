@@ -39,7 +39,7 @@ from msgspec.structs import replace
 from barrel_p2p.replication.columns import write_columns
 from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE, Applied
 from barrel_p2p.replication.downtime import Downtime
-from barrel_p2p.replication.entry import BUCKETS, Entry, Packed, bucket_shift, join, size_of, tombstone
+from barrel_p2p.replication.entry import BUCKETS, Entry, Packed, bucket_shift, join, size_of, stamp_of, tombstone
 from barrel_p2p.replication.hlc import MAX_AHEAD_MS, Clock, pack, successor
 from barrel_p2p.replication.hlc import wall_ms as wall_ms_of
 from barrel_p2p.replication.ormap import MAX_BYTES, ORMap
@@ -316,7 +316,7 @@ class MapState:
     def merge(self, delta: Any, wall_ms: int) -> Applied:
         """Merge a delta of another node, which may be anything."""
         read = read_entries(delta, self._rules, wall_ms)
-        own = self._learn(read.entries, wall_ms)
+        own = self._learn([max(read.entries, key=stamp_of)] if read.is_run else read.entries, wall_ms)
         applied = Applied()
         if own > self._latest:  # a write that we forgot
             self._latest = own
@@ -326,7 +326,9 @@ class MapState:
             self._admit_forgotten(read.entries)
         # A copy takes each tombstone that another one may keep, unless the keys have owners who know better.
         oldest = self._hard_horizon(wall_ms) if self._writer is None else self._horizon(wall_ms)
-        merged = self.map.merge(read.entries, seen=self.seen, oldest=oldest, hard=max(oldest, self._overflowed))
+        merged = self.map.merge_run(read.entries, self.seen) if read.is_run else None
+        if merged is None:
+            merged = self.map.merge(read.entries, seen=self.seen, oldest=oldest, hard=max(oldest, self._overflowed))
         if merged.refused:
             for reason, count in merged.refused.items():
                 read.refuse(reason, count)

@@ -22,7 +22,19 @@ from typing import Any, Final
 from msgspec import Struct, field
 
 from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE
-from barrel_p2p.replication.entry import BUCKET_SHIFT, BUCKETS, Entry, join, put_over, size_of, tombstone
+from barrel_p2p.replication.entry import (
+    BUCKET_SHIFT,
+    BUCKETS,
+    Entry,
+    bytes_of,
+    index_of,
+    join,
+    key_of,
+    put_over,
+    size_of,
+    stamp_of,
+    tombstone,
+)
 from barrel_p2p.replication.hlc import successor
 from barrel_p2p.replication.stamp_queue import StampQueue
 from barrel_p2p.replication.version_vector import VersionVector
@@ -193,7 +205,7 @@ class ORMap:
 
     def store(self, entry: Entry) -> Change:
         """Replace the entry of the same key by one that was made from it."""
-        return self._store(self.find(entry.index), entry)
+        return self._store(self._live.get(entry.index) or self._dead.get(entry.index), entry)
 
     def merge(
         self,
@@ -239,6 +251,33 @@ class ORMap:
             merged.changes.append(self._store(mine, joined))
         return merged
 
+    def merge_run(self, entries: list[Entry], seen: VersionVector) -> Merged | None:
+        """``merge`` for a run of new keys, or of later values of their only writer. None: nothing has changed."""
+        node, indexes, size = entries[0].node, list(map(index_of, entries)), sum(map(bytes_of, entries))
+        assert node is not None
+        may_have_been_here = node in seen and min(map(stamp_of, entries)) <= seen.span(node)[1]
+        if may_have_been_here or not self._takes_run(entries, node, size) or not self._dead.keys().isdisjoint(indexes):
+            return None
+        olds = list(map(self._live.get, indexes))
+        replaced = [(old, new) for old, new in zip(olds, entries, strict=True) if old] if any(olds) else []
+        if any(old.node != node or old.more or old.stamp >= new.stamp for old, new in replaced):
+            return None
+        for old, new in replaced:
+            new.key, new.index = old.key, old.index
+            self._subtract_live(old)
+        self._live.update(zip(indexes, entries, strict=True))
+        self._add_live(entries, node, size)
+        return Merged(list(map(Change, olds, entries)), [])
+
+    def _takes_run(self, entries: list[Entry], node: Atom, size: int) -> bool:
+        """Whether a run would have room even if all its keys were new."""
+        if not self.has_room_for(len(entries), size):
+            return False
+        if self._writer is None:
+            return True
+        are_its_keys = set(map(self._writer, map(key_of, entries))) == {node}
+        return are_its_keys and self._bytes_of.get(node, 0) + size <= self._share
+
     def collect(self, before: int, stable: Callable[[Atom | None], int], hard: int) -> list[Entry]:
         """Forget up to ``FORGOTTEN_AT_ONCE`` old tombstones, and return them.
 
@@ -280,8 +319,6 @@ class ORMap:
             new.digest = ENTRIES.digest(index, node, new.stamp)
         if not new.size:
             new.size = size_of(new.key, new.content)
-        bucket = new.digest >> BUCKET_SHIFT
-        self._buckets[bucket][index] = new
         if old is not None and old.node is None:
             self._queues[None if self._writer is None else self._owning_member(self._writer(old.key))].remove(old)
             self._forget_tombstone(old)
@@ -289,20 +326,31 @@ class ORMap:
             self._subtract_live(old)
         if node is None:
             self._live.pop(index, None)
+            self._buckets[new.digest >> BUCKET_SHIFT][index] = new
             self._keep_tombstone(new)
         else:
             self._live[index] = new
-            if self._by_age is not None:
-                self._by_age.add(new)
-            self._bytes += new.size
-            if node in self._bytes_of:
-                self._bytes_of[node] += new.size
-            else:
-                self._bytes_of[node] = new.size
-                self._changed_writers[node] = None
-            self._sums[bucket] ^= new.digest
-            self.root ^= new.digest
+            self._add_live((new,), node, new.size)
         return Change(old, new)
+
+    def _add_live(self, entries: Iterable[Entry], node: Atom, size: int) -> None:
+        """Put live entries of one writer, with ``size`` bytes in all, into the counts and the digests."""
+        buckets, sums, by_age, root = self._buckets, self._sums, self._by_age, self.root
+        for entry in entries:
+            digest = entry.digest
+            bucket = digest >> BUCKET_SHIFT
+            buckets[bucket][entry.index] = entry
+            sums[bucket] ^= digest
+            root ^= digest
+            if by_age is not None:
+                by_age.add(entry)
+        self.root = root
+        self._bytes += size
+        if node in self._bytes_of:
+            self._bytes_of[node] += size
+        else:
+            self._bytes_of[node] = size
+            self._changed_writers[node] = None
 
     def _keep_tombstone(self, entry: Entry) -> None:
         self._dead[entry.index] = entry

@@ -17,7 +17,6 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import islice, repeat
-from operator import attrgetter
 from typing import Any, Final
 
 from msgspec import Struct, field
@@ -27,13 +26,24 @@ from barrel_p2p.errors import DecodeError
 from barrel_p2p.overlay.plumtree.wire import AROUND_PAYLOAD
 from barrel_p2p.replication import columns
 from barrel_p2p.replication.columns import is_columns, write_columns
-from barrel_p2p.replication.entry import BUCKET_SHIFT, OVERHEAD_BYTES, Entry, Packed, dots_term, keep_recent, size_of
+from barrel_p2p.replication.entry import (
+    BUCKET_SHIFT,
+    OVERHEAD_BYTES,
+    Entry,
+    Packed,
+    dots_term,
+    index_of,
+    is_run,
+    keep_recent,
+    size_of,
+    stamp_of,
+)
 from barrel_p2p.replication.hlc import pack, to_term
 from barrel_p2p.support.slices import batched
 from barrel_p2p.term.codec import MAX_DEPTH, Codec
 from barrel_p2p.term.keys import term_key, term_map
 from barrel_p2p.term.size import IN_MEMORY, codec_within, fits, is_huge
-from barrel_p2p.term.stored import decode_without_objects
+from barrel_p2p.term.stored import decode_to_pass_on, decode_without_objects
 from barrel_p2p.term.tolerance import unchecked
 from barrel_p2p.term.types import Atom
 
@@ -64,14 +74,13 @@ ENTRIES: Final = EntryCodec(
     BUCKET_SHIFT,
 )
 
-_index: Final = attrgetter("index")
-
 
 class Rules(Struct, frozen=True):
     """The checks for entries of other nodes.
 
     Args:
         check: Called with each entry of the right shape. A short text or an exception refuses the entry.
+        passes_run: Whether ``check`` would pass each entry of a run, without any other effect. False only costs time.
         max_ahead_ms: How far a stamp may be ahead of our wall clock.
         max_key_bytes: The rough size of a key, by ``fits``.
         max_value_bytes: The size of an encoded value.
@@ -80,6 +89,7 @@ class Rules(Struct, frozen=True):
     """
 
     check: Callable[[Entry], str | None] | None = None
+    passes_run: Callable[[list[Entry]], bool] | None = None
     max_ahead_ms: int = MAX_AHEAD_MS
     max_key_bytes: int = 4096
     max_value_bytes: int = 1 << 20
@@ -114,6 +124,7 @@ class Read(Struct):
 
     entries: list[Entry] = field(default_factory=list)
     refused: dict[str, int] = field(default_factory=dict)
+    is_run: bool = False
 
     def refuse(self, reason: str, count: int = 1) -> None:
         self.refused[reason] = self.refused.get(reason, 0) + count
@@ -145,6 +156,11 @@ def read_entries(term: Any, rules: Rules, wall_ms: int, *, are_encoded: bool = F
         read.refuse("too_many", excess)
     future = pack(wall_ms + rules.max_ahead_ms + 1)
     check = rules.check
+    read.is_run = is_run(entries)
+    is_within_limits = read.is_run and max(map(stamp_of, entries)) < future
+    if is_within_limits and (check is None or (rules.passes_run is not None and rules.passes_run(entries))):
+        read.entries = entries
+        return read
     for entry in entries:
         if entry.more:
             entry.more = keep_recent(entry.more, entry.stamp)
@@ -159,6 +175,7 @@ def read_entries(term: Any, rules: Rules, wall_ms: int, *, are_encoded: bool = F
             read.entries.append(entry)
         else:
             read.refuse(reason)
+            read.is_run = False
     return read
 
 
@@ -168,7 +185,7 @@ def _read_columns(term: Any, rules: Rules, pack_value: Callable[[Any], Any] | No
     pack_value = _as_it_is if columns.are_encoded(term) else pack_value
     rows = islice(rows, rules.max_entries)
     entries, malformed = unchecked(ENTRIES.read_rows, rows, stamps, rules.small_bytes, pack_value)
-    if len(entries) > 1 and (repeated := len(entries) - len(set(map(_index, entries)))):
+    if len(entries) > 1 and (repeated := len(entries) - len(set(map(index_of, entries)))):
         return list({entry.index: entry for entry in entries}.values()), malformed + ["bad_key"] * repeated
     return entries, malformed
 
@@ -237,7 +254,7 @@ def in_map_form(delta: Any, codec: Codec) -> Any:
     entries = []
     for entry in entries_in(delta):
         with suppress(DecodeError):  # Only a faulty node sends a value that is too large for any reader.
-            value = decode_without_objects(codec, entry.content) if type(entry) is Packed else entry.value
+            value = decode_to_pass_on(codec, entry.content) if type(entry) is Packed else entry.value
             entries.append(Entry(entry.key, entry.index, value, entry.node, entry.stamp, entry.more))
     return map_term(entries)
 

@@ -41,14 +41,23 @@ def are_frozen(kind: Any) -> bool:
 def of(value: Any) -> dict[str, Any]:
     """The fields of an object. The extra ones of a model count as one."""
     kind: Any = type(value)
+    if (names := _names_of_plain_data(kind)) is not None:
+        return {name: getattr(value, name, None) for name in names}
     if issubclass(kind, tuple):
         return dict(zip(kind._fields, value, strict=False))
     if not objects.has_fields(kind):
         return dict(classes.conversion(kind)[0](value))
     fields = {name: getattr(value, name, None) for name in objects.field_names(kind)}
-    if models.is_model(kind) and value.__pydantic_extra__:
+    if value.__pydantic_extra__:
         fields[models.EXTRA] = value.__pydantic_extra__
     return fields
+
+
+@lru_cache(1024)
+def _names_of_plain_data(kind: Any) -> tuple[str, ...] | None:
+    """The fields of a dataclass or a struct. None for any other class."""
+    is_plain = objects.has_fields(kind) and not models.is_model(kind) and not issubclass(kind, tuple)
+    return tuple(objects.field_names(kind)) if is_plain else None
 
 
 def replaced(value: Any, changes: dict[str, Any]) -> Any:

@@ -263,7 +263,7 @@ def can_be_shared(value: Any) -> bool:
         return False
     if not holds_only(value, SHARED):
         for part in parts:
-            if not can_be_shared(part):
+            if type(part) not in SHARED and not can_be_shared(part):
                 return False
     return True
 
@@ -285,6 +285,8 @@ def _has_only_immutable_extras(value: Any, declared: dict[str, Any]) -> bool:
         return not value.__pydantic_private__
     kind: Any = type(value)
     names = [name for name in (*getattr(value, "__dict__", ()), *slots_of(kind)) if name not in declared]
+    if not names:
+        return True
     extras = [getattr(value, name, None) for name in names]
     return all(type(each) in _IMMUTABLE or (type(each) is tuple and holds_only(each, _IMMUTABLE)) for each in extras)
 
@@ -309,7 +311,7 @@ def read_only(value: Any) -> Any:
     if _is_frozen(kind):
         changes = {}
         for name, part in fields.of(value).items():
-            if (made := read_only(part)) is not part:
+            if type(part) not in SHARED and (made := read_only(part)) is not part:
                 changes[name] = made
         return _read_only_object(value, changes)
     if isinstance(value, Enum) and isinstance(value, (int, str)):

@@ -72,6 +72,7 @@ class Reading(Struct):
         names: The structs that were objects. None: the data doesn't say.
         kept: The fields that the writer didn't know. None: the data doesn't say.
         is_scan: The names are not read yet, because they follow the term.
+        is_passed_on: The structs that the scan leaves become ``PassedOn``.
         postponed: The scan has left a struct as it is, so a rebuild is needed.
         left: The objects that stay structs by their id, with the error unless the reader takes a dict. The codec
             builds parts first, so an error waits until it is clear that the struct isn't in an unknown field.
@@ -82,6 +83,7 @@ class Reading(Struct):
     renamed: Renamed = Renamed.OBJECT
     reader: Reader = STATE
     is_scan: bool = False
+    is_passed_on: bool = False
     postponed: bool = False
     left: dict[int, tuple[dict[Any, Any], DecodeError | None]] = field(default_factory=dict)
 
@@ -100,6 +102,13 @@ class Reading(Struct):
 
     def left_in(self, term: Any) -> list[int]:
         return [id(each) for each in _maps_in(term) if id(each) in self.left] if self.left else []
+
+
+class PassedOn(dict[Any, Any]):
+    """The struct of an object that is only encoded again. Like the object, it can be an item of a set."""
+
+    __slots__ = ()
+    __hash__ = object.__hash__  # type: ignore[assignment]
 
 
 class Writing(Struct):
@@ -236,6 +245,11 @@ def _why_unregistered(name: Atom, kind: type) -> str:
 def decode_without_objects(codec: Codec, data: Data) -> Any:
     """The objects of the program stay structs, so none of its code runs."""
     return _within(Reading(is_scan=True), codec.decode, data)
+
+
+def decode_to_pass_on(codec: Codec, data: Data) -> Any:
+    """As ``decode_without_objects``, for a term that any codec encodes as it would have encoded the objects."""
+    return _within(Reading(is_scan=True, is_passed_on=True), codec.decode, data)
 
 
 def _within(state: Reading, function: Callable[[Any], Any], argument: Any) -> Any:

@@ -116,7 +116,7 @@ def incoming(struct: dict[Any, Any], exact: bool, keep: bool, none_atom: str = "
     if reading is not None and (reader is None or name == arrays.ARRAY):
         if reading.is_scan:
             reading.postponed = True
-            return struct
+            return stored.PassedOn(struct) if reading.is_passed_on else struct
         if reading.was_object(name):
             return stored.rebuild(name, classes.with_names(struct, none_atom), reading)
     if keep:
