@@ -38,7 +38,7 @@ class MapBackup:
     async def entries(self) -> AsyncGenerator[tuple[bytes, bytes], None]:
         """Yield the entries of one moment."""
         encode = self._codec.encode
-        for entry in list(self._map._view.values()):
+        for entry in list(self._map._visible.values()):
             is_former = not entry.stamp & MARK and has_byte_list(entry.key)
             data = b"".join((_PAIR, entry.content[1:], encode(is_former)[1:], encode(entry.stamp)))
             yield passing_on(encode, entry.key), data
@@ -74,7 +74,7 @@ class MapBackup:
             for encoded, data in entries:
                 key = self._codec.decode(encoded)
                 value, is_former, stamp = self._read(data)
-                old = self._map._view.get(term_key(key))
+                old = self._map._visible.get(term_key(key))
                 if old is None or overwrites:
                     unchecked(self._put, key, value, is_former, stamp if keeps_stamps else None)
                     continue

@@ -4,7 +4,8 @@
 those and the program's objects, and ``writing`` takes a write to the disk and to other nodes.
 
 Reads look straight into the state's dict of live entries, whose keys are the ``term_key`` of the user's keys. A read
-takes about as long as three calls. So ``[]`` and ``in`` repeat a few lines of ``_index`` and of ``Unexpired``.
+takes about as long as three calls. So ``[]``, ``get`` and ``in`` repeat a few lines of ``_index``, ``Unexpired`` and
+``Views.read``, which saves each of them over a tenth.
 """
 
 from __future__ import annotations
@@ -26,7 +27,6 @@ from collections.abc import (
 from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass
-from itertools import starmap
 from typing import Any, Final, Never, NoReturn, TypeVar, cast, overload
 
 from barrel_p2p.copies.syncing import Syncing
@@ -67,7 +67,7 @@ _REMOVE: Final = Atom("remove")
 #: Keys that ``aupdate`` and ``aclear`` write before the event loop turns: one delta, which takes a few milliseconds.
 STEP: Final = PART_ENTRIES
 
-_AS_HELD: Final = SHARED - {ReadOnlyList}
+_FINISHED: Final = SHARED - {ReadOnlyList}  # The classes of views that a reader gets as they are.
 _MISSING: Final = object()
 MAX_MISSED: Final = 1000  # Beyond this many, each missing key counts as missed.
 _BEFORE_AOPEN: Final = "Open the map with aopen, or call `await m.synced()` first"
@@ -139,10 +139,9 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         self._state = state
         self._codec = context.codec
         self._views = views
-        self._view = cast(Mapping[Hashable, Packed], state.map.view)
-        self._live = self._view  # with the expired entries, for the two quickest reads
-        self._returned_at_once = _AS_HELD  # classes of values; none once the keys have had a lifetime
-        self._unexpired: Unexpired | None = None  # It is the view once the keys have had a lifetime.
+        self._live = cast(Mapping[Hashable, Packed], state.map.view)  # with the expired entries
+        self._unexpired: Unexpired | None = None  # once the keys have had a lifetime
+        self._visible = self._live  # or else ``_unexpired``
         self._clearing: asyncio.Task[None] | None = None  # of the keys that have expired only here
         self._subscribers = Subscribers()
         self._watches: MapWatches | None = None  # until the first watch, so that writes pay nothing for them
@@ -178,16 +177,14 @@ class ReplicatedMap(MutableMapping[Key, Value]):
                 entry = self._live[encode_number(key),]
             else:
                 entry = self._live[self._index(key)]
-            value: Value = entry.view
-            if type(value) in self._returned_at_once:
-                return value
-            view = self._unexpired
-            if view is not None and entry.stamp < (view.held if get_ident() == view.held_for else view.expired_below()):
+            ttl = self._unexpired
+            if ttl is not None and entry.stamp < (ttl.held if get_ident() == ttl.held_for else ttl.expired_below()):
                 raise KeyError
         except KeyError:
             self._check_miss(key)
             raise KeyError(key) from None
-        return value if type(value) in _AS_HELD else self._views.read(entry)
+        value: Value = entry.view
+        return value if type(value) in _FINISHED else self._views.read(entry)
 
     @overload  # Only ``Any`` matches ``Never``. A map without types must return ``Any``, and not ``Any | None``.
     def get(self: ReplicatedMap[Any, Never], key: Key, default: Any = None) -> Any: ...
@@ -203,17 +200,17 @@ class ReplicatedMap(MutableMapping[Key, Value]):
 
     def get(self, key: Key, default: Any = None) -> Any:
         """Return the value of a key, or ``default``."""
-        entry = self._view.get(self._index(key))
+        entry = self._visible.get(self._index(key))
         if entry is None:
             self._check_miss(key)
             return default
-        return self._views.read(entry)
+        return entry.view if type(entry.view) in _FINISHED else self._views.read(entry)
 
     def __contains__(self, key: object) -> bool:
         entry = self._live.get(key.encode() if type(key) is str else self._index(key))
         if entry is not None:
-            view = self._unexpired
-            if view is None or entry.stamp >= (view.held if get_ident() == view.held_for else view.expired_below()):
+            ttl = self._unexpired
+            if ttl is None or entry.stamp >= (ttl.held if get_ident() == ttl.held_for else ttl.expired_below()):
                 return True
         self._check_miss(key)
         return False
@@ -226,9 +223,9 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         if not self._has_caught_up and is_read and len(self._missed) < MAX_MISSED:
             self._missed.add(self._index(key))
         if type(key) is str:
-            equal = self._view.get(key)
+            equal = self._visible.get(key)
         elif type(key) is Atom:
-            equal = self._view.get(key.encode())
+            equal = self._visible.get(key.encode())
         else:
             return
         if equal is not None and isinstance(equal.key, str):
@@ -238,7 +235,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             )
 
     def _check_twin(self, key: object) -> None:
-        if isinstance(key, str) and self._index(key) not in self._view:
+        if isinstance(key, str) and self._index(key) not in self._visible:
             self._check_miss(key, is_read=False)
 
     def _index(self, key: Any) -> Hashable:
@@ -251,7 +248,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         return term_key(key) if kind in FIXED else self._former.index(key)
 
     def __len__(self) -> int:
-        return len(self._view)
+        return len(self._visible)
 
     def __iter__(self) -> Iterator[Key]:
         """Iterate over the keys in the order in which this node learned of them.
@@ -271,7 +268,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
 
     def _entries(self) -> Iterable[Packed]:
         """Another thread gets a snapshot, because the event loop may change the map meanwhile."""
-        entries = self._view.values()
+        entries = self._visible.values()
         return entries if get_ident() == self._context.runtime.thread else list(entries)
 
     def __eq__(self, other: object) -> bool:
@@ -282,7 +279,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         return len(self) == len(other) and all(entry is not None and read(entry) == value for entry, value in found)
 
     def __repr__(self) -> str:
-        state = "closed" if isinstance(self._view, _Closed) else f"{len(self._view)} entries"
+        state = "closed" if isinstance(self._visible, _Closed) else f"{len(self._visible)} entries"
         return f"<ReplicatedMap {self.name!s}, {state}>"
 
     # --- writing ------------------------------------------------------------------------------------------------------
@@ -313,7 +310,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
     def _check_write_after_miss(self, key: Key) -> None:
         index = self._index(key)
         was_missed = index in self._missed or len(self._missed) >= MAX_MISSED
-        if was_missed and index not in self._view and not (self._trusts_file or self._syncing.is_alone(self.name)):
+        if was_missed and index not in self._visible and not (self._trusts_file or self._syncing.is_alone(self.name)):
             status = self._syncing.status
             cause = f". So far, {status.wait_reason()}" if status.awaits_cluster else ""
             advice = _AFTER_AOPEN if self._aopen_has_given_up else _BEFORE_AOPEN
@@ -365,9 +362,9 @@ class ReplicatedMap(MutableMapping[Key, Value]):
 
     def popitem(self) -> tuple[Key, Value]:
         """Remove the pair that came last to this node, and return it."""
-        if not self._view:
+        if not self._visible:
             raise KeyError("the map is empty")
-        entry = next(reversed(self._view.values()))  # type: ignore[call-overload]  # it is a dict
+        entry = next(reversed(self._visible.values()))  # type: ignore[call-overload]  # it is a dict
         pair = self._views.copy_key(entry.key), self._views.copy_value(entry)
         self._remove_key(entry.key, entry.index)
         return pair
@@ -384,7 +381,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
                 return super().update(*others, **more)
             for pairs in batched(others[0].items() if type(others[0]) is dict else others[0], STEP):
                 self._check_open()
-                self._writer.put_all(starmap(self._to_write, pairs))
+                self._writer.put_all(self._to_write(key, value) for key, value in pairs)
 
     def clear(self) -> None:
         """Remove every key that has a value here, or that has expired only here. Errors are those of ``update``."""
@@ -476,7 +473,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         return self._watches
 
     def _find(self, key: Key) -> Packed | None:
-        return self._view.get(self._index(key))
+        return self._visible.get(self._index(key))
 
     def subscribe(self) -> None:
         """Send the current process a message for each write of any node from now on.
@@ -574,8 +571,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         self._state.set_ttl(ttl_ms)
         if self._unexpired is None:
             self._unexpired = Unexpired(self._context, self._state, self._replica)
-            self._view = cast(Mapping[Hashable, Packed], self._unexpired)
-            self._returned_at_once = set()
+            self._visible = cast(Mapping[Hashable, Packed], self._unexpired)
             self._writer.begin_to_expire(self._unexpired)
         self._unexpired.set_timer()
 
@@ -590,7 +586,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         self._writer.close()
         if self._unexpired is not None:
             self._unexpired.close()
-        self._view = self._live = _Closed(self.name, by_stop=by_stop)
+        self._visible = self._live = _Closed(self.name, by_stop=by_stop)
         if self._file is not None and not by_stop:  # A stop closes the files without blocking.
             self._file.close()
 
@@ -605,7 +601,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
 
 
 class _Items(ItemsView[Any, Any]):
-    """The inherited view looks each key up again, and another thread may find it removed by then."""
+    """The inherited class looks each key up again, and another thread may find it removed by then."""
 
     _mapping: ReplicatedMap[Any, Any]
 
@@ -626,7 +622,7 @@ class NodeStopped(MapClosed, NotConnected):
 
 
 class _Closed(Mapping[Hashable, Packed]):
-    """The view of a closed map. Every use raises MapClosed."""
+    """The entries of a closed map. Every use raises MapClosed."""
 
     def __init__(self, name: Atom, *, by_stop: bool) -> None:
         self._name = name
