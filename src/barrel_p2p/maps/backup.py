@@ -97,7 +97,7 @@ class MapBackup:
 
     def _put(self, key: Any, value: bytes, is_former: bool, stamp: int | None) -> None:
         opened, writer = self._map, self._writer
-        opened._check_open()
+        opened._check_writable()
         try:
             if stamp is not None:
                 self._put_as_of(key, value, stamp)

@@ -40,7 +40,7 @@ from barrel_p2p.maps.former import FormerEntries
 from barrel_p2p.maps.views import FIXED, Views
 from barrel_p2p.maps.watches import Key, MapChange, MapWatches, Value
 from barrel_p2p.maps.writing import Writer
-from barrel_p2p.process.current import current_process
+from barrel_p2p.process.current import current_process, runtime_of
 from barrel_p2p.process.subscribers import Subscribers
 from barrel_p2p.process.threads import loop_only
 from barrel_p2p.process.time_slice import cooperative
@@ -101,7 +101,7 @@ class MapStatistics:
     """
 
 
-@loop_only("_context.runtime", but="get items statistics values")
+@loop_only("_context.runtime", but="__setitem__ get items statistics values")
 @cooperative("_context.runtime")
 class ReplicatedMap(MutableMapping[Key, Value]):
     """A map that is shared by all nodes that open it. ``node.maps.aopen`` returns one.
@@ -298,8 +298,15 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             NotSynced: A read has missed this key, but the map has not caught up, so another node may have it.
             RuntimeError: The validator itself writes to the map.
         """
+        self._check_writable()
+        key, data = self._to_write(key, value)
+        self._writer.put(key, data)
+
+    def _check_writable(self) -> None:
+        if get_ident() != self._context.runtime.thread:
+            runtime_of(self._context.runtime)  # raises
         self._check_open()
-        self._writer.put(*self._to_write(key, value))
+        self._replica.check_idle()
 
     def _to_write(self, key: Key, value: Value) -> tuple[Any, bytes]:
         """Check a pair of the program, and return it as the map holds it."""
@@ -354,7 +361,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
         self._remove_key(key, term_key(key))
 
     def _remove_key(self, key: Any, index: Hashable) -> None:
-        self._check_open()
+        self._check_writable()
         former = self._former.find(key, index)
         if former is not None:  # Mark it, or the key would adopt it again when its tombstone has expired.
             self._writer.put(former.key, former.content)
@@ -380,7 +387,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             if more or len(others) != 1 or type(others[0]) not in (dict, list):  # It may read the map in between.
                 return super().update(*others, **more)
             for pairs in batched(others[0].items() if type(others[0]) is dict else others[0], STEP):
-                self._check_open()
+                self._check_writable()
                 self._writer.put_all(self._to_write(key, value) for key, value in pairs)
 
     def clear(self) -> None:
@@ -403,8 +410,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
 
     def _begin_clear(self) -> list[Entry]:
         """Return the entries to remove. Members with a longer ``ttl_ms`` may have more, and must name those."""
-        self._check_open()
-        self._replica.check_idle()
+        self._check_writable()
         if isinstance(self._state, ExpiringState) and self._state.ttl_ms is not None:
             self._state.clear_expired()
             if self._clearing is not None:
@@ -423,7 +429,7 @@ class ReplicatedMap(MutableMapping[Key, Value]):
             await asyncio.wait([self._clearing])
 
     def _remove(self, entries: Iterable[Entry]) -> None:
-        self._check_open()
+        self._check_writable()
         with self._writer.batch():
             for entry in entries:
                 self._writer.remove(entry.key)

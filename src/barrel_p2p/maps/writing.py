@@ -20,7 +20,9 @@ from barrel_p2p.replication.wire import PART_ENTRIES, delta_parts
 
 
 class Writer:
-    """Writes to an open map. Keys are the map's own copies, and values are encoded.
+    """Writes to a map that is open, and not in the middle of a merge.
+
+    Keys are the map's own copies, and values are encoded.
 
     Args:
         notify: Gets the changes, once they are in the map.
@@ -63,12 +65,10 @@ class Writer:
         return nullcontext() if self._file is None else self._file.batch()
 
     def put(self, key: Any, data: bytes) -> None:
-        self._replica.check_idle()
         self.commit(self._prepare(key, data, self.wall_ms()))
 
     def put_all(self, pairs: Iterable[tuple[Any, bytes]]) -> None:
         """``put`` some keys at one time, and report them together. After an error, the earlier ones are set."""
-        self._replica.check_idle()
         wall_ms = self.wall_ms()
         entries, changes = [], []
         try:
@@ -81,7 +81,6 @@ class Writer:
                 self._publish(entries, changes)
 
     def remove(self, key: Any) -> None:
-        self._replica.check_idle()
         self.commit(self._state.prepare(Remove(key), self.wall_ms()))
 
     def commit(self, entry: Entry) -> None:
@@ -104,20 +103,19 @@ class Writer:
     def _publish(self, entries: Sequence[Entry], changes: Sequence[Change]) -> None:
         self._flushing.record(entries)
         self._notify(changes)
+        may_leave = self._file is None or not self._file.is_in_batch
         for entry in entries:
-            if self._unsent or not self._join_or_wait(entry):
-                self._unsent[entry.index] = entry
+            if self._unsent or not (may_leave and self._replica.joiner.join(entry)):
+                self._announce_soon(entry)
+
+    def _announce_soon(self, entry: Entry) -> None:
+        """No delta that waits anyway has taken an entry. So it leaves at the end of the turn."""
+        if not self._unsent:
+            self._replica.joiner.keep_place()
+            self._context.call_soon(self.announce)
+        self._unsent[entry.index] = entry
         if len(self._unsent) >= PART_ENTRIES:
             self.announce()
-
-    def _join_or_wait(self, entry: Entry) -> bool:
-        """Return whether an entry has joined a delta that waits anyway. Otherwise it leaves at the end of the turn."""
-        is_saved = self._file is None or not self._file.is_in_batch
-        if is_saved and self._replica.joiner.join(entry):
-            return True
-        self._replica.joiner.keep_place()
-        self._context.call_soon(self.announce)
-        return False
 
     def announce(self) -> None:
         """Broadcast the writes of this turn of the event loop. Many entries cost little more than one."""

@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from msgspec import Struct, field
 
-from barrel_p2p._native import EntryCodec
+from barrel_p2p._native import STAMP_BYTES, EntryCodec
 from barrel_p2p.errors import DecodeError
 from barrel_p2p.overlay.plumtree.wire import AROUND_PAYLOAD
 from barrel_p2p.replication import columns
@@ -290,8 +290,10 @@ def entry_parts(entries: Iterable[Entry]) -> Iterator[tuple[list[Entry], int]]:
 
 
 def part_size(entry: Entry) -> int:
-    """About how many bytes an entry adds to a delta, at most."""
+    """About how many bytes an entry adds to a delta."""
     size = entry.encoded
+    if size and type(entry) is Packed and not entry.more:  # It travels in columns.
+        return size + STAMP_BYTES
     if not size:  # A term takes more in memory than encoded.
         size = (entry.size or size_of(entry.key, entry.content)) - OVERHEAD_BYTES
     if entry.more:
