@@ -53,11 +53,15 @@ TABLE_WORKS: Final = {
     "put": "writes to a map",
     "put_on_all": "writes by all three nodes",
     "persistent_put": "writes to a persistent map",
+    "put_object": "writes of dataclasses",
+    "persistent_put_object": "writes of dataclasses to a persistent map",
     "load": "keys of a bulk load",
     "get": "reads",
+    "first_get": "first reads of dataclasses",
     "register": "registrations",
     "lookup": "lookups",
     "broadcast": "broadcasts",
+    "late_join": "names that a joining node copies",
 }
 TABLE_TARGETS: Final = {"put": 0.45, "load": 0.4, "get": 0.4, "register": 0.17}  # our rate, as a multiple of OTP's
 PACKERS: Final = {"ours": "barrel_p2p", "pickle": "pickle", "msgspec": "msgspec", "grpc": "gRPC", "otp": "OTP over TLS"}

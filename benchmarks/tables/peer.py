@@ -3,7 +3,7 @@
     python -m benchmarks.tables.peer NAME PORT CONTACT CONTACT_PORT DATA_DIR
 
 The commands are the methods of ``Peer``. It uses only the public API, so it also runs on an earlier release.
-tables_peer.erl does the same works in the same way, but for broadcasts; change both or neither.
+tables_peer.erl does the same works in the same way, but for broadcasts and dataclasses; change both or neither.
 """
 
 from __future__ import annotations
@@ -13,10 +13,11 @@ import statistics
 import sys
 import time
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from barrel_p2p import Node, receive, spawn
+from barrel_p2p import Node, receive, sendable, spawn
 from benchmarks.support import event_loop
 from benchmarks.support.program import commands
 
@@ -25,6 +26,16 @@ TAG: Final = "bench"
 POLL_S: Final = 0.002
 PAUSE_S: Final = 0.005  # between two lone writes
 READS: Final = 20  # of each key
+
+
+@sendable("Bench.Order")
+@dataclass(frozen=True)
+class Order:
+    id: int
+    user: str
+    total: float
+    is_paid: bool
+    items: tuple[str, ...]
 
 
 class Peer:
@@ -46,6 +57,20 @@ class Peer:
         for key in range(first, first + count):
             table[key] = VALUE
             await asyncio.sleep(0)
+
+    async def put_objects(self, first: int, count: int) -> None:
+        table = self._map
+        for key in range(first, first + count):
+            table[key] = Order(key, "alice", 12.5, True, ("tea", "milk"))
+            await asyncio.sleep(0)
+
+    async def get_once(self, count: int) -> None:
+        """It yields to the event loop, because the reads of an earlier release would outlast the lease."""
+        table = self._map
+        for key in range(count):
+            table[key]
+            if key % 1000 == 0:
+                await asyncio.sleep(0)
 
     async def load(self, first: int, count: int) -> None:
         await self._map.aupdate(dict.fromkeys(range(first, first + count), VALUE))

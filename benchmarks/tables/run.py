@@ -2,9 +2,9 @@
 
     python -m benchmarks tables [--count 20000] [--names 100000] [--rounds 5] [--baseline DIRECTORY] [--json PATH]
 
-Keys are integers, and values have 64 bytes. Each name has a process of its own. A write counts when all three nodes
-have it, and its CPU time is that of all three. A read counts only the time of its node. Each round starts all systems
-afresh, and they take turns at each work.
+Keys are integers. Values have 64 bytes, or are frozen dataclasses with five fields. Each name has a process of its own.
+A write counts when all three nodes have it, and its CPU time is that of all three. A read counts only the time of its
+node. Each round starts all systems afresh, and they take turns at each work.
 
 Only our nodes encrypt. Their persistent writes survive ``kill -9``, while Mnesia's dirty writes are logged later.
 """
@@ -59,6 +59,18 @@ class Trio:
     def persistent_put(self, size: int) -> Figures:
         return self._write("put", size // 4, persist=True)
 
+    def put_object(self, size: int) -> Figures:
+        return self._write("put_objects", size)
+
+    def persistent_put_object(self, size: int) -> Figures:
+        return self._write("put_objects", size // 4, persist=True)
+
+    def first_get(self, size: int) -> Figures:
+        self._write("put_objects", size // 4)
+        with _measured(self._readers[:1], size // 4) as figures:
+            _ask(self._readers[:1], f"get_once {size // 4}")
+        return figures
+
     def load(self, size: int) -> Figures:
         return self._write("load", size)
 
@@ -79,6 +91,7 @@ class Trio:
 
     def get(self, size: int) -> Figures:
         self._write("load", size)
+        _ask(self._readers[:1], f"get {size}")  # The first read of a value decodes it.
         with _measured(self._readers[:1], size * READS) as figures:
             _ask(self._readers[:1], f"get {size}")
         return figures
@@ -113,11 +126,12 @@ class Trio:
         """The nodes must not have joined."""
         newcomer = self._readers[0]
         _ask([self._writer], f"register 0 {names}")
-        before, began = resident_bytes(newcomer.pid), time.monotonic()
-        _ask([newcomer], "join")
-        _ask([newcomer], f"finds 0 {names}")
-        seconds = time.monotonic() - began
-        return {"join_s": seconds, "bytes": (resident_bytes(newcomer.pid) - before) / names}
+        before = resident_bytes(newcomer.pid)
+        with _measured([self._writer, newcomer], names) as figures:
+            _ask([newcomer], "join")
+            _ask([newcomer], f"finds 0 {names}")
+        size = (resident_bytes(newcomer.pid) - before) / names
+        return {"cpu_us": figures["cpu_us"], "join_s": names / figures["rate"], "bytes": size}
 
     def _open(self, *, persist: bool) -> None:
         table = next(self._tables)
@@ -130,13 +144,17 @@ WORKS: Final[tuple[Callable[[Trio, int], Figures], ...]] = (
     Trio.put,
     Trio.put_on_all,
     Trio.persistent_put,
+    Trio.put_object,
+    Trio.persistent_put_object,
     Trio.load,
     Trio.get,
+    Trio.first_get,
     Trio.lone_put,
     Trio.broadcast,
     Trio.register,
     Trio.lookup,
 )
+ONLY_OURS: Final = (Trio.put_object, Trio.persistent_put_object, Trio.first_get, Trio.broadcast)
 
 
 def _ask(nodes: Sequence[Child], command: str) -> None:
@@ -175,7 +193,7 @@ def one_round(
             trio.put(size // 10)  # a warm-up
         for work in WORKS:
             for system, trio in trios.items():
-                if not system.startswith("otp") or work is not Trio.broadcast:
+                if not system.startswith("otp") or work not in ONLY_OURS:
                     yield work.__name__, system, work(trio, size)
     for system, start in starts.items():
         with ExitStack() as stack:

@@ -148,7 +148,7 @@ def test_streams_and_a_forwarded_port_are_measured_beside_their_rivals(tmp_path:
 def test_each_work_of_the_tables_is_measured(tmp_path: Path) -> None:
     document = measured("tables", "--count", "200", "--names", "200", "--rounds", "1", into=tmp_path / "tables.json")
     works = Counter(system for _, system in {(row["work"], row["system"]) for row in document["rows"]})
-    assert works["ours"] == 10 and works["otp"] == (0 if "otp" in document["left_out"] else 9)
+    assert works["ours"] == 13 and works["otp"] == (0 if "otp" in document["left_out"] else 9)
 
 
 @pytest.mark.tools
