@@ -51,7 +51,7 @@ from barrel_p2p.replication.expiry import ExpiringState
 from barrel_p2p.replication.map_state import MapState
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.service import Replication
-from barrel_p2p.replication.wire import PART_ENTRIES, delta_slices
+from barrel_p2p.replication.wire import delta_slices
 from barrel_p2p.support.shown import shown
 from barrel_p2p.support.slices import batched, in_slices
 from barrel_p2p.support.tasks import start_task
@@ -64,8 +64,8 @@ EVENT: Final = Atom("barrel_p2p_map")
 _PUT: Final = Atom("put")
 _REMOVE: Final = Atom("remove")
 
-#: Keys that ``aupdate`` and ``aclear`` write before the event loop turns: one delta, which takes a few milliseconds.
-STEP: Final = PART_ENTRIES
+#: Keys that ``aupdate`` and ``aclear`` write before the event loop turns; takes a few milliseconds.
+STEP: Final = 100
 
 _FINISHED: Final = SHARED - {ReadOnlyList}  # The classes of views that a reader gets as they are.
 _MISSING: Final = object()
