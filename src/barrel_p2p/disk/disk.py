@@ -21,7 +21,10 @@ from barrel_p2p.disk.worker import LocalWorker, Result, Worker
 from barrel_p2p.support.executors import OrderedExecutor, in_own_thread
 from barrel_p2p.support.threads import make_way
 
-WATCH_S: Final = 1.0  # The interval of the check that the open files still exist.
+WATCH_S: Final = 1.0  # The poll interval for deleted files, and for room on a full disk.
+IDLE_POLLS: Final = (
+    10  # Without writes, only one of so many polls is made. Its threads cost more than all other timers.
+)
 
 
 class Disk(Protocol):
@@ -85,6 +88,8 @@ class LocalDisk:
         self._presence = Presence()
         self._presence.add(directory / LOCK_FILE)
         self._next_poll: asyncio.TimerHandle | asyncio.Future[None] | None = None
+        self._skipped_polls = 0
+        self._reported_loss: str | None = None
         self._watcher = OrderedExecutor("barrel_p2p-watch")
         self._workers: WeakSet[OrderedExecutor] = WeakSet()  # The thread of an executor keeps it alive.
         self._flusher = OrderedExecutor("barrel_p2p-flush")
@@ -148,21 +153,32 @@ class LocalDisk:
 
     def _poll(self, changed: Callable[[str | None], None]) -> None:
         """Check in a thread, because even ``stat`` blocks while a file server is away."""
-        polled = partial(self._polled, changed, self._presence.loss)
+        if self._is_idle() and self._skipped_polls < IDLE_POLLS - 1:
+            self._skipped_polls += 1
+            self._presence.is_stale = True
+            self.watch(changed)
+            return
+        self._skipped_polls = 0
+        self._presence.has_writes = False
         poll = self._next_poll = asyncio.wrap_future(self._watcher.submit(self._check))
-        poll.add_done_callback(polled)
+        poll.add_done_callback(partial(self._polled, changed))
         make_way(poll.done)
+
+    def _is_idle(self) -> bool:
+        has_fault = self._reserve.is_short or self._presence.loss is not None or self._reported_loss is not None
+        return not has_fault and not self._presence.has_writes
 
     def _check(self) -> None:
         self._presence.check()
         if self._reserve.is_short:
             self._reserve.take()
 
-    def _polled(self, changed: Callable[[str | None], None], before: str | None, poll: asyncio.Future[None]) -> None:
+    def _polled(self, changed: Callable[[str | None], None], poll: asyncio.Future[None]) -> None:
         if poll is self._next_poll:
             self.watch(changed)
-            if self._presence.loss != before:
-                changed(self._presence.loss)
+            if (loss := self._presence.loss) != self._reported_loss:
+                self._reported_loss = loss
+                changed(loss)
 
     async def close(self) -> None:
         """Release the disk. All stores are closed."""

@@ -81,7 +81,7 @@ class Store:
         self._kind = kind
         self._file = file
         self._checkpoints = checkpoints
-        self._presence = Presence()
+        self.presence = Presence()
         self._max_pages = MAX_PAGES
         self._pages_when_short: int | None = None  # the size of the file when ``ration`` began to limit it
         self._flushes_each_write = False
@@ -113,6 +113,7 @@ class Store:
             ConfigError: The file can't be read or written, or a newer version of barrel_p2p made it.
         """
         presence = presence or Presence()
+        presence.refresh()
         if presence.loss is not None:  # A new file would pass for the lost one.
             raise ConfigError(f"could not open {path}: {presence.loss}")
         is_new = not os.path.lexists(path)
@@ -123,7 +124,7 @@ class Store:
                 with contextlib.suppress(OSError):
                     delete_files(path)
             raise
-        store._presence = presence
+        store.presence = presence
         return store
 
     @classmethod
@@ -228,6 +229,7 @@ class Store:
         Raises:
             StoreError: Nothing was written, for instance because the disk is full.
         """
+        self.presence.refresh()
         self._require_presence()
         if self._flushes_each_write:
             self.recover()
@@ -287,6 +289,8 @@ class Store:
     @contextlib.contextmanager
     def database(self, *, writes: bool) -> Iterator[Database]:
         """Lend the connection to a service that has tables of its own. Its writes need ``flush_each_write``.
+
+        The event loop may call this, so it doesn't look at the files. Refresh a stale ``presence`` before a write.
 
         Raises:
             StoreError: A statement failed, or the block ``writes`` and the store ``needs_recovery``.
@@ -381,8 +385,9 @@ class Store:
         return [name for name in names if name.startswith(prefix)]
 
     def _require_presence(self) -> None:
-        if self._presence.loss is not None:
-            raise StoreError(f"could not write {self.path}: {self._presence.loss}")
+        self.presence.has_writes = True
+        if (loss := self.presence.loss) is not None:
+            raise StoreError(f"could not write {self.path}: {loss}")
 
     def _unflushed(self, attempt: str, error: OSError) -> StoreError:
         failure = StoreError(
@@ -463,7 +468,7 @@ class Store:
         with contextlib.suppress(StoreError):
             self.close()
         set_aside(self.path, error)
-        store = Store.open(self.path, self._kind, self._checkpoints, self._presence)
+        store = Store.open(self.path, self._kind, self._checkpoints, self.presence)
         store.reserve = self.reserve
         return store
 

@@ -419,6 +419,8 @@ class StateFile:
             await self._worker.run(store.recover)
         if writes and store.is_rationed:
             await self._worker.run(partial(store.ration, adds=any(map(adds_data, orders))))
+        if writes and store.presence.is_stale:
+            await self._worker.run(store.presence.refresh)
         with store.database(writes=writes) as database:
             batch = Batch(partial(self._execute, database), self._floor)
             return batch, await batch.perform(orders, *notes)
