@@ -8,7 +8,7 @@ A node with more than ``FEW_TOPICS`` tells only what has changed, so a login cos
 ``known_topics.py`` puts the changes together.
 
 A node is *absent* once its lease has ended. Its interest is not passed on, and is forgotten after a while,
-unless the node is still connected.
+unless the node is still connected. Publishers drop its queue sooner if the node restarts.
 If the node comes back before, its interest is flooded again, because others may lack it by now.
 A neighbour that hangs returns without a new link, so it tells nothing again. Until then, this node keeps the interests
 of all absent nodes, which may lie behind that neighbour.
@@ -66,11 +66,15 @@ class Heard(Struct, frozen=True):
 
 
 class NodeChanged(Struct, frozen=True):
-    """A node may have come, gone or restarted. ``arrived``: it may know nothing of us."""
+    """A node may have come, gone or restarted. ``arrived``: it may know nothing of us.
+
+    ``new_creation`` is that of an incarnation which has just appeared.
+    """
 
     node: Atom
     arrived: bool
     is_dead: bool = False
+    new_creation: int | None = None
 
 
 class Outdated(Struct, frozen=True):
@@ -106,6 +110,7 @@ class Repeated(Struct, frozen=True):
 
 class Forgotten(Struct, frozen=True):
     incarnation: Incarnation
+    has_restarted: bool = False
 
 
 Event = TopicChanged | NeighbourUp | NeighbourDown | Heard | NodeChanged | Outdated | Stopping | TimerFired
@@ -310,6 +315,9 @@ class Interests(TableMachine[Event, Action]):
                 if present:
                     self._spread(interest, None)
                 self._judge(interest)
+            if not present and event.new_creation not in (None, interest.incarnation[1]):
+                # The interest itself stays, because creations have no order: this one may yet prove to be the later.
+                self._out.append(Forgotten(interest.incarnation, has_restarted=True))
 
     def _judge(self, interest: Interest) -> None:
         """Record whether the node of an interest is present, and report both."""

@@ -43,7 +43,7 @@ MAX_ROUTES: Final = 4096  # topics whose readers are cached
 
 Way = Literal["direct", "unconnected", "silent"]
 TreeRoute = Literal["untried", "probed", "works"]
-Reason = Literal["overflow", "absent", "too_large"]
+Reason = Literal["overflow", "absent", "restarted", "too_large"]
 _END: Final = attrgetter("end")
 
 
@@ -220,7 +220,7 @@ class SendWindow(TableMachine[Event, Action]):
         if reader is None:
             return
         self._routes.clear()
-        self._report(reader, reader.waiting, "absent")
+        self._report(reader, reader.waiting, "restarted" if event.has_restarted else "absent")
         self._replace_queue(reader, [])
         self._serve(reader)
 

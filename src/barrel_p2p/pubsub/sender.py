@@ -30,6 +30,7 @@ MAX_IDLE_POLLS: Final = 500  # without an acknowledgement: five seconds, as for 
 _WHY: Final = {
     "overflow": "send_hard_limit is reached. Use `await publish`, which waits for slow nodes",
     "absent": "it is down or cut off, or it hangs and lags by more than a quarter of send_hard_limit",
+    "restarted": "it has restarted, and they were meant for its former run",
     "too_large": "a message is above its max_message",
     "stopped": "this node stops, and has waited in vain for an acknowledgement",
 }
@@ -154,7 +155,8 @@ class Sender(Driver):
             self.tell(send_window.Refused(incarnation, action.chunks[0]))
 
     def _dropped(self, peer: Atom, count: int, reason: str, *, first: bool) -> None:
-        self._context.telemetry.count(PUBSUB_DROPPED, peer, reason, by=count)
+        label = "absent" if reason == "restarted" else reason
+        self._context.telemetry.count(PUBSUB_DROPPED, peer, label, by=count)
         if first:
             text = "the subscribers on %s miss messages: %s"
-            log.warning(text, peer, _WHY[reason], extra={"peer": peer, "reason": reason})
+            log.warning(text, peer, _WHY[reason], extra={"peer": peer, "reason": label})

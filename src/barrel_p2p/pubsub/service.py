@@ -225,7 +225,8 @@ class PubSubService(PeerDriver, NodeService):
         has_connected = peer.is_connected and not change.before.is_connected
         is_new_incarnation = peer.creation not in (None, change.before.creation)
         has_arrived = change.has_arrived or is_new_incarnation
-        self.tell(interests.NodeChanged(peer.name, has_arrived, is_dead=peer.state is State.DEAD))
+        new_creation = peer.creation if is_new_incarnation else None
+        self.tell(interests.NodeChanged(peer.name, has_arrived, peer.state is State.DEAD, new_creation))
         if peer.creation is not None and (has_connected or peer.path is not change.before.path):
             self._tell_sender(PathChanged((peer.name, peer.creation)))
 

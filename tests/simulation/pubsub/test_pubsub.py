@@ -213,6 +213,27 @@ async def test_a_dead_node_releases_its_publishers_and_its_next_run_gets_nothing
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("end", "away_s"), [("kill", 1), ("kill", 30), ("power_off", 1), ("power_off", 45)])
+@story
+async def test_a_loss_is_reported_when_its_node_returns_and_not_a_minute_later(world, end, away_s):
+    alice, bob, _ = await world.cluster(3)
+    listen(bob, "prices")
+    await asyncio.sleep(2)
+    getattr(bob, end)()
+    await alice.run(burst, alice, range(5))
+    await asyncio.sleep(away_s)
+    await bob.start()
+    got = listen(bob, "prices")
+    await world.until(lambda: dropped(alice), within=12)
+    await world.until(lambda: bob.node.ready)
+    await alice.run(publish, alice, range(5, 45), pause_s=2)
+    assert labels(got) == list(range(5, 45))
+    assert dropped(alice) == {"absent": 5}
+    [warning] = warnings_of(world, "miss messages")
+    assert "it has restarted" in str(warning)
+
+
+@pytest.mark.slow
 @story
 async def test_a_short_partition_loses_nothing_and_a_long_one_is_counted(world):
     alice, bob, carol = await world.cluster(3, net_ticktime_ms=4000)
