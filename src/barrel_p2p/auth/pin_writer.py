@@ -11,7 +11,6 @@ from barrel_p2p.auth.fingerprint import PinVerdict
 from barrel_p2p.auth.keys import MAX_PINS, TrustStore
 from barrel_p2p.disk.best_effort import BestEffortIo
 from barrel_p2p.errors import AuthError, ConfigError
-from barrel_p2p.support.executors import in_thread
 from barrel_p2p.term.types import Atom
 
 log = logging.getLogger("barrel_p2p.keys")
@@ -57,7 +56,7 @@ class PinWriter:
     def _written(self, name: Atom, writing: asyncio.Future[Any]) -> None:
         del self._met[name]
         if writing.exception() is None:
-            in_thread(self._trust.sync, name)  # Other handshakes don't wait for this flush.
+            self.io.start_beside(self._trust.sync, name)  # Other handshakes don't wait for this flush.
 
     def move(self, name: Atom, chain: Chain) -> asyncio.Future[None]:
         """Do ``TrustStore.move``, so that the old key is refused at once. The future has the errors of ``save``."""

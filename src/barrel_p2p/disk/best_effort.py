@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from barrel_p2p.disk.worker import Result
-from barrel_p2p.support.executors import OrderedExecutor
+from barrel_p2p.support.executors import OrderedExecutor, in_thread
 from barrel_p2p.support.threads import make_way
 
 TIMEOUT_S: Final = 1.0  # A handshake has two such waits, and must leave a call some of its five seconds.
@@ -29,6 +29,7 @@ class BestEffortIo:
         self._thread = OrderedExecutor("barrel_p2p-best-effort-io")
         self._last: asyncio.Future[Any] | None = None
         self._overdue: asyncio.Future[Any] | None = None
+        self._beside: set[asyncio.Future[Any]] = set()
 
     @property
     def hangs(self) -> bool:
@@ -39,6 +40,12 @@ class BestEffortIo:
         operation = self._last = asyncio.wrap_future(self._thread.submit(work, *args))
         make_way(operation.done)
         return operation
+
+    def start_beside(self, work: Callable[..., object], *args: Any) -> None:
+        """Start an operation that holds up no other. Only ``finish`` waits for it."""
+        operation = in_thread(work, *args)
+        self._beside.add(operation)
+        operation.add_done_callback(self._beside.discard)
 
     async def in_time(self, operation: asyncio.Future[Any]) -> bool:
         """Wait for an operation, unless the disk hangs. Return whether it is done. Otherwise it goes on."""
@@ -53,3 +60,5 @@ class BestEffortIo:
         """Wait for all operations that were started so far."""
         if self._last is not None:
             await asyncio.wait([self._last])
+        if self._beside:
+            await asyncio.wait(self._beside)

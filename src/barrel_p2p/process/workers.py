@@ -3,7 +3,8 @@
 Each node has a pool of workers. A thread of the node waits for each busy worker. The thread starts its worker with the
 first job, sends the job through a pipe, and reads the answer. Cancelling a job kills its worker, because Python can't
 interrupt a function from outside. The next job gets a new worker. Each worker leads a process group, so the programs
-that its functions have started end with it, however it ends.
+that its functions have started end with it, however it ends. The node holds one end of a second pipe, the *lifeline*.
+The system closes it when the node's process ends, and that kills the group.
 
 Workers are spawned, not forked. A forked one would share the event loop, the locks and the sockets of the node.
 """
@@ -21,13 +22,14 @@ import traceback
 from collections.abc import Callable
 from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
-from multiprocessing.util import Finalize, register_after_fork
+from multiprocessing.util import Finalize, is_exiting, register_after_fork
 from typing import Any
 
 from barrel_p2p.errors import WorkerDied
 from barrel_p2p.process.guard import GUARD
-from barrel_p2p.support.executors import executor_for_large_results
+from barrel_p2p.support.executors import OrderedExecutor
 from barrel_p2p.support.platform import stop_signals
+from barrel_p2p.support.platform.forks import keep_from_children
 from barrel_p2p.support.platform.machine import cores
 
 # --- in the node ------------------------------------------------------------------------------------------------------
@@ -41,7 +43,7 @@ class Workers:
     """
 
     def __init__(self, count: int | None = None) -> None:
-        self.threads = executor_for_large_results("barrel_p2p-offload", count or cores())
+        self.threads = OrderedExecutor("barrel_p2p-offload", count or cores())
         self.idle: list[_Worker] = []
         self.busy: set[_Worker] = set()
         self.stopped = False
@@ -57,9 +59,9 @@ class Workers:
         self.stopped = True
         self.threads.shutdown(wait=False)
         for worker in [*self.busy, *self.idle]:
-            _kill(worker.process)
+            worker.kill()
         for worker in self.idle:
-            worker.process.join()
+            worker.reap()
 
 
 class Job:
@@ -86,12 +88,12 @@ class Job:
         workers.busy.add(worker)
         with self._lock:
             self._worker = worker
-            if self._cancelled or workers.stopped:
-                _kill(worker.process)
+            if self._cancelled or workers.stopped or is_exiting():  # A node in a daemon thread runs during the exit.
+                worker.kill()
         try:
             answer = worker.ask(job)
         except (EOFError, OSError):
-            worker.process.join()
+            worker.reap()
             raise WorkerDied(_death(name, worker), worker.process.exitcode or 0) from None
         finally:
             workers.busy.discard(worker)
@@ -99,7 +101,7 @@ class Job:
                 self._worker = None
                 is_killed = self._cancelled
         if is_killed:  # The cancellation has come just after the answer.
-            worker.process.join()
+            worker.reap()
         else:
             workers.idle.append(worker)
         returned, value = pickle.loads(answer)
@@ -114,7 +116,7 @@ class Job:
         with self._lock:
             self._cancelled = True
             if self._worker is not None:
-                _kill(self._worker.process)
+                self._worker.kill()
 
 
 class _Worker:
@@ -123,11 +125,29 @@ class _Worker:
     def __init__(self) -> None:
         context = multiprocessing.get_context("spawn")
         self._pipe, far = context.Pipe()
-        self.process = context.Process(target=_work, args=(far,), name="barrel_p2p worker", daemon=True)
+        far_lifeline, self._lifeline = context.Pipe(duplex=False)
+        keep_from_children(self)
+        self.process = context.Process(target=_work, args=(far, far_lifeline), name="barrel_p2p worker", daemon=True)
         self.ready = False
+        self._is_killed = False  # with its group
         stop_signals.start_shielded(self.process.start)
         Finalize(self, _kill, (self.process,), exitpriority=0)  # at exit, multiprocessing would send SIGTERM and wait
         far.close()  # the end of the process must end our reading
+        far_lifeline.close()
+
+    def descriptors(self) -> list[int]:
+        return [self._lifeline.fileno()]
+
+    def kill(self) -> None:
+        if self.process.is_alive():
+            self._is_killed = True
+            _kill(self.process)
+
+    def reap(self) -> None:
+        """Wait for the end of the worker, and leave no zombie of what was killed with it."""
+        self.process.join()
+        if self._is_killed and self.process.pid is not None:
+            stop_signals.reap_group(self.process.pid)
 
     def ask(self, job: bytes) -> bytes:
         if not self.ready:
@@ -143,6 +163,7 @@ class _Worker:
         except (EOFError, OSError):
             if was_alive and self.process.pid is not None:
                 self.process.join()  # It may still be exiting, and the signal would replace its status.
+                self._is_killed = True
                 stop_signals.kill_group(self.process.pid)
             raise
 
@@ -191,9 +212,10 @@ def _death(name: str, worker: _Worker) -> str:
 # --- in the worker ----------------------------------------------------------------------------------------------------
 
 
-def _work(pipe: Connection) -> None:
+def _work(pipe: Connection, lifeline: Connection) -> None:
     stop_signals.ignore()
     stop_signals.lead_group()
+    stop_signals.end_group_with(lifeline.fileno())
     multiprocessing.current_process().daemon = False  # A daemon may start no processes.
     register_after_fork(pipe, _begin_child)
     threading.Thread(target=_end_with_parent, daemon=True).start()
@@ -211,6 +233,7 @@ def _begin_child(pipe: Connection) -> None:
 
 
 def _end_with_parent() -> None:
+    """For what the lifeline doesn't reach: a worker on Windows, and the child of a worker that has died."""
     parent = multiprocessing.parent_process()
     assert parent is not None
     wait([parent.sentinel])

@@ -2,6 +2,8 @@
 
 asyncio's threads belong to the program, whose jobs may occupy them all for minutes. Nor does a ``ThreadPoolExecutor``
 of our own help: it refuses work once the main thread has ended, which a node in another thread may outlive.
+
+All these threads are daemons, so that none keeps a program alive. The stop of a node awaits the work that must end.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from barrel_p2p.support.threads import make_way, start_without_context, threads_
 
 Result = TypeVar("Result")
 
-IDLE_S: Final = 0.1  # An idle thread ends after this time, so it delays the exit of the program by no more.
+IDLE_S: Final = 0.1  # An idle thread ends after this time, because Python warns of a fork beside a thread.
 
 
 class _Job(Struct):
@@ -48,11 +50,11 @@ def in_thread(work: Callable[..., Result], *args: Any) -> asyncio.Future[Result]
 async def in_own_thread(work: Callable[..., Result], *args: Any) -> Result:
     """Do a step of a node's start or stop that may wait for a disk. A cancellation waits for it, see ``completed``.
 
-    The thread ends with the work, because an idle one would delay the exit of a short script.
+    The thread ends with the work, so the program may fork as soon as its node has stopped.
     """
     job = _Job(Future(), partial(copy_context().run, work, *args))
     result: asyncio.Future[Result] = asyncio.wrap_future(job.future)
-    thread = threading.Thread(target=job.run, name="barrel_p2p-io", daemon=False)
+    thread = threading.Thread(target=job.run, name="barrel_p2p-io", daemon=True)
     try:
         start_without_context(thread)
     except RuntimeError:  # The process may start no more threads.
@@ -96,7 +98,7 @@ class _Threads(Executor):
     def submit(self, work: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
         job = _Job(Future(), partial(work, *args, **kwargs))
         if threads_are_greenlets():  # A spare would end unnoticed with the OS thread that has started it.
-            start_without_context(threading.Thread(target=job.run, name="barrel_p2p-io"))
+            start_without_context(threading.Thread(target=job.run, name="barrel_p2p-io", daemon=True))
             return job.future
         with self._changed:
             self._queue.append(job)
@@ -111,7 +113,7 @@ class _Threads(Executor):
     def _start_thread(self) -> bool:
         """The thread already counts as free."""
         try:
-            start_without_context(threading.Thread(target=self._serve, name="barrel_p2p-io", daemon=False))
+            start_without_context(threading.Thread(target=self._serve, name="barrel_p2p-io", daemon=True))
         except RuntimeError:  # The process may start no more threads.
             with self._changed:
                 self._free -= 1
@@ -209,6 +211,7 @@ def executor_for_large_results(name: str, threads: int) -> Executor:
 
     Without the GIL, a dropped object is freed only when the thread that made it runs or has ended. An idle thread of a
     ``ThreadPoolExecutor`` does neither. With the GIL it does no harm, and saves the start of a thread.
+    But the exit of the program waits for a function that it has begun, so use it only for short work.
     """
     if has_gil():
         return ThreadPoolExecutor(threads, name)

@@ -4,6 +4,7 @@ import asyncio
 import io
 import os
 import sys
+import threading
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -12,6 +13,7 @@ import pytest
 import barrel_p2p
 from barrel_p2p import Entity, Node, method
 from barrel_p2p._native import Sqlite
+from barrel_p2p.auth.keys import TrustStore
 from barrel_p2p.disk.files import alone_in
 from harness.waiting import until
 
@@ -116,3 +118,19 @@ async def test_a_new_peer_is_let_in_while_its_pin_waits_for_the_disk(cluster, tm
     else:
         await until(lambda: alice.keys.pins == {bob.name: bob.keys.public_key})
         assert await asyncio.to_thread((pins / f"{bob.name}.pub").read_bytes) == bob.keys.public_key
+
+
+async def test_a_stop_waits_for_the_flush_of_a_new_pin(cluster, monkeypatch):
+    """The thread is a daemon, so the exit of the program would not wait."""
+    may_end, flushed = threading.Event(), []
+    monkeypatch.setattr(TrustStore, "sync", lambda _, name: flushed.append(may_end.wait(60)))
+    alice, bob = await cluster.node("alice"), await cluster.node("bob")
+    await bob.connect(alice.name)
+    stopping = asyncio.create_task(bob.stop())
+    try:
+        await asyncio.wait([stopping], timeout=1)
+        assert not stopping.done()
+    finally:
+        may_end.set()
+    await stopping
+    assert flushed

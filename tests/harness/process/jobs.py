@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import threading
@@ -42,6 +43,8 @@ def convert(file: Path, then: str = "waits") -> None:
         die("exit")
     if then == "waits":
         programs[0].wait()
+    if then == "holds the GIL":
+        re.fullmatch(r"(a+)+", "a" * 60 + "!")
 
 
 def unpicklable() -> Any:

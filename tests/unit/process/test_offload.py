@@ -221,16 +221,109 @@ async def test_the_programs_of_a_job_end_with_its_worker(tmp_path: Path, end: st
 
 
 @pytest.mark.unix("it has no process groups")
-def test_the_programs_of_a_job_end_with_a_killed_node(tmp_path: Path) -> None:
-    text = PROGRAM.replace("work_for_ever", "convert") + 'if __name__ == "__main__":\n    asyncio.run(main())'
-    (tmp_path / "program.py").write_text(text)
-    file = tmp_path / "pid"
-    with subprocess.Popen([sys.executable, "program.py", "convert"], cwd=tmp_path, env=ENVIRON) as program:
+@pytest.mark.parametrize(("then", "portable"), [("waits", "0"), ("holds the GIL", "0"), ("holds the GIL", "1")])
+def test_a_worker_and_its_programs_end_with_a_killed_node(tmp_path: Path, then: str, portable: str) -> None:
+    (tmp_path / "program.py").write_text(FORKS)
+    file, environ = tmp_path / "pids", ENVIRON | {"_BARREL_PORTABLE": portable}
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "program.py", then], cwd=tmp_path, env=environ, **pipes) as program:
         try:
+            worker = int(program.stdout.readline())
             block_until(lambda: file.exists() and file.read_text() != "")
         finally:
             program.kill()
-    assert_only_the_escaped_program_runs(file)
+        try:
+            assert_only_the_escaped_program_runs(file)
+            block_until(lambda: not is_alive(worker))
+        finally:
+            if is_alive(worker):
+                os.killpg(worker, signal.SIGKILL)
+
+
+FORKS = """
+import asyncio, os, sys
+from pathlib import Path
+from barrel_p2p import Node, offload
+from harness.process import jobs
+
+async def main():
+    async with Node("alice@127.0.0.1", cookie="secret", data_dir="alice", discovery_dir=None):
+        print(await offload(os.getpid), flush=True)
+        if not os.fork():  # This child outlives the node, until the test closes its input.
+            os.read(0, 1)
+            os._exit(0)
+        await offload(jobs.convert, Path("pids"), sys.argv[1])
+
+if __name__ == "__main__":
+    asyncio.run(main())
+"""
+
+
+INHERITS = """
+import asyncio, ctypes, os, signal, subprocess
+from pathlib import Path
+from barrel_p2p import Node, offload
+from harness.process import jobs
+from harness.waiting import until
+
+PR_SET_CHILD_SUBREAPER = 36  # Orphans come to this process, as they do to process 1.
+
+async def main():
+    assert ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) == 0
+    own = subprocess.Popen(["sh", "-c", "exit 7"])
+    files = [Path(then) for then in ("waits", "dies", "returns")]
+    async with Node("alice@127.0.0.1", cookie="secret", data_dir="alice", discovery_dir=None):
+        for file in files:
+            job = asyncio.create_task(offload(jobs.convert, file, file.name))
+            await until(lambda: file.exists() and file.read_text())
+            if file.name == "waits":
+                job.cancel()
+            await asyncio.gather(job, return_exceptions=True)
+    for file in files:
+        member, escaped = map(int, file.read_text().split())
+        os.kill(escaped, signal.SIGKILL)
+        await until(lambda: not Path(f"/proc/{member}").exists())
+        assert os.waitpid(escaped, 0) == (escaped, signal.SIGKILL)
+    print(own.wait())
+
+if __name__ == "__main__":
+    asyncio.run(main())
+"""
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has subreapers")
+def test_a_node_that_inherits_orphans_reaps_what_it_has_killed_and_nothing_else(tmp_path: Path) -> None:
+    (tmp_path / "program.py").write_text(INHERITS)
+    words = [sys.executable, "program.py"]
+    done = subprocess.run(words, cwd=tmp_path, env=ENVIRON, capture_output=True, text=True, timeout=100)
+    assert done.stdout == "7\n", done.stderr
+
+
+IN_A_DAEMON = """
+import asyncio, contextlib, threading, time
+from pathlib import Path
+from barrel_p2p import Node, WorkerDied, offload
+from barrel_p2p.support.executors import in_own_thread, in_thread
+from harness.process import jobs
+from harness.waiting import block_until
+
+async def serve():
+    async with Node("alice@127.0.0.1", cookie="secret", data_dir="alice", discovery_dir=None):
+        hung_disk = [in_thread(time.sleep, 600), asyncio.create_task(in_own_thread(time.sleep, 600))]
+        while True:
+            with contextlib.suppress(WorkerDied):
+                await offload(jobs.work_for_ever, Path("pid"))
+
+if __name__ == "__main__":
+    threading.Thread(target=asyncio.run, args=(serve(),), daemon=True).start()
+    block_until(lambda: Path("pid").exists() and Path("pid").read_text())
+"""
+
+
+def test_neither_a_job_nor_a_disk_keeps_a_program_alive_whose_node_runs_in_a_daemon_thread(tmp_path: Path) -> None:
+    (tmp_path / "program.py").write_text(IN_A_DAEMON)
+    subprocess.run([sys.executable, "program.py"], cwd=tmp_path, env=ENVIRON, timeout=60, check=True)
+    block_until(lambda: not is_alive(int((tmp_path / "pid").read_text())))
 
 
 SIGTERM = """

@@ -32,3 +32,11 @@ def lead_group() -> None:
 
 def kill_group(leader: int) -> None:
     """See ``lead_group``."""
+
+
+def end_group_with(pipe: int) -> None:
+    """A console that closes ends all its processes. After any other end of its node, a worker needs the GIL to end."""
+
+
+def reap_group(leader: int) -> None:
+    """Windows has no zombies."""
