@@ -22,6 +22,7 @@ BENCHMARKS: Final = {
     "threads": ("threads.run", "a server that computes in threads with and without the GIL, and with offload"),
     "widths": ("widths.run", "over a hundred operations at two sizes, each beside a reference if it has a fair one"),
     "idle": ("scale.idle", "the traffic of an idle node among 100 and 1,000 simulated nodes"),
+    "idle-pair": ("idle_pair", "the CPU time of two idle real nodes, beside other releases"),
     "backup": ("backup", "the CPU time of a backup and of a restore, for each state"),
     "handover": ("scale.handover", "a host stops with 40,000 live entities"),
     "join": ("scale.join", "200 real nodes join one contact at once"),

@@ -165,6 +165,7 @@ def text(results: Path = RESULTS) -> str:
         "threads": ("Threads without the GIL", threads),
         "widths": ("Other operations", lambda _: "These figures have [their own page](widths.md)."),
         "idle": ("An idle node", idle),
+        "idle_pair": ("An idle pair of real nodes", idle_pair),
     }
     parts = [
         "# Results",
@@ -523,6 +524,11 @@ def idle(document: Document) -> str:
         "The figures don't include QUIC, system calls or garbage collection."
     )
     return f"{markdown(list(columns.values()), lines)}\n\n{about}"
+
+
+def idle_pair(document: Document) -> str:
+    lines = [[row["version"], spread(row)] for row in document["rows"]]
+    return markdown(["version", "CPU time of both nodes, ms per second"], lines)
 
 
 def _by_system(
