@@ -39,6 +39,7 @@ from barrel_p2p.replication.hlc import successor
 from barrel_p2p.replication.stamp_queue import StampQueue
 from barrel_p2p.replication.version_vector import VersionVector
 from barrel_p2p.replication.wire import ENTRIES
+from barrel_p2p.support.tables import remove_inner
 from barrel_p2p.term.keys import term_key
 from barrel_p2p.term.node_name import has_ephemeral_name
 from barrel_p2p.term.types import Atom
@@ -107,7 +108,7 @@ class ORMap:
         self._dead: dict[Hashable, Entry] = {}
         # The tombstones again, by the member that owns their keys. A collection deletes the queues that are empty.
         self._queues: defaultdict[Atom | None, StampQueue] = defaultdict(StampQueue)
-        self._buckets: defaultdict[int, dict[Hashable, Entry]] = defaultdict(dict)  # with tombstones
+        self._buckets: defaultdict[int, dict[Hashable, Entry]] = defaultdict(dict)  # with tombstones; none is empty
         self._sums = [0] * BUCKETS
         self.root = 0  # the digest of all live entries: 64 bits
         self._max = max_entries
@@ -295,7 +296,7 @@ class ORMap:
                 del self._queues[writer]
         for entry in old:
             self._forget_tombstone(entry)
-            del self._buckets[entry.digest >> BUCKET_SHIFT][entry.index]
+            remove_inner(self._buckets, entry.digest >> BUCKET_SHIFT, entry.index)
         return old
 
     def tombstone_stamp(self, count: int) -> int:
@@ -309,7 +310,7 @@ class ORMap:
         entry = self._live.pop(index, None)
         if entry is None:
             return None
-        del self._buckets[entry.digest >> BUCKET_SHIFT][index]
+        remove_inner(self._buckets, entry.digest >> BUCKET_SHIFT, index)
         self._subtract_live(entry)
         return Change(entry, None)
 

@@ -204,3 +204,14 @@ def test_the_garbage_collector_need_not_visit_the_entries_of_a_large_map() -> No
     del delta
     gc.collect()
     assert len(ormap) == 1000 and len(gc.get_objects()) - before < 100
+
+
+def test_a_map_whose_keys_have_ended_keeps_no_bucket() -> None:
+    ormap = ORMap()
+    for key in range(200):
+        ormap.put(key, 1, A, pack(1))
+    for key in range(100):
+        ormap.remove(key, pack(2))
+        ormap.drop(term_key(100 + key))
+    assert len(ormap.collect(pack(3), stable=lambda _: pack(3), hard=0)) == 100
+    assert not ormap._buckets
