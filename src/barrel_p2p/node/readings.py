@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
+from itertools import zip_longest
 from typing import Final
 
 from barrel_p2p.distribution.channel import Channel
@@ -35,7 +36,18 @@ MAX_NAMED: Final = MAX_SERIES // 2 - 1
 _ROUTINE_REFUSALS: Final = frozenset({"own_entry", "removed_before", "dead_node", "expired", "copy_under_way", "late"})
 
 _Number = tuple[Values, float]
-_Counts = dict[tuple[i.Instrument, Values], float]  # by instrument and direction, where it has one
+#: What a channel counts: the instrument, and the direction where it has one.
+_COLUMNS: Final[tuple[tuple[i.Instrument, Values], ...]] = (
+    (i.MESSAGES, ("sent",)),
+    (i.MESSAGES, ("received",)),
+    (i.BYTES, ("sent",)),
+    (i.BYTES, ("received",)),
+    (i.BUSY_TIME, ()),
+    (i.PACKETS_LOST, ()),
+    (i.STREAMS_REFUSED, ()),
+    (i.PREAMBLE_DROPPED, ()),
+)
+_Counts = list[float]  # by column, or empty. Hundreds of past peers have one, so it is no dict.
 
 
 class Readings(PeerListener, NodeService):
@@ -54,9 +66,9 @@ class Readings(PeerListener, NodeService):
     ) -> None:
         self._connections = connections = kernel.connections
         # The counts of closed channels, by label. A peer's entry ends when ``MAX_PEERS`` others were lost after it.
-        self._past: dict[str, _Counts] = {OTHER: {}}
+        self._past: dict[str, _Counts] = {OTHER: []}
         self._lost: dict[str, None] = {}  # those of these peers that have no channel, the first one lost first
-        self._forgotten: _Counts = {}  # of the peers whose series have ended, for counters without attributes
+        self._forgotten: _Counts = []  # of the peers whose series have ended, for counters without attributes
         connections.listen(self)
         carrier, processes = kernel.carrier, kernel.runtime.processes
 
@@ -109,7 +121,7 @@ class Readings(PeerListener, NodeService):
         """Choose the label of the channel's counts, which stays until it closes."""
         self._lost.pop(channel.name, None)
         if not has_ephemeral_name(channel.name) and len(self._past) <= MAX_NAMED:
-            self._past.setdefault(channel.name, {})
+            self._past.setdefault(channel.name, [])
 
     def peer_down(self, channel: Channel, reason: DownReason, *, lost: bool) -> None:
         label = self._counter_label(channel.name)
@@ -125,7 +137,7 @@ class Readings(PeerListener, NodeService):
         live = [(self._counter_label(peer), _counts(channel)) for peer, channel in self._connections.channels.items()]
         forgotten = [] if counter.attributes else [(OTHER, self._forgotten)]
         for label, counts in [*self._past.items(), *live, *forgotten]:
-            for (instrument, direction), count in counts.items():
+            for (instrument, direction), count in zip(_COLUMNS, counts, strict=False):
                 if instrument is counter:
                     yield ((label, *direction) if counter.attributes else ()), count
 
@@ -151,22 +163,21 @@ def _gauge_label(peer: str) -> Values:
 
 
 def _add(total: _Counts, counts: _Counts) -> None:
-    for key, count in counts.items():
-        total[key] = total.get(key, 0) + count
+    total[:] = [before + count for before, count in zip_longest(total, counts, fillvalue=0)]
 
 
 def _counts(channel: Channel) -> _Counts:
     transport = channel.connection.stats()
-    return {
-        (i.MESSAGES, ("sent",)): channel.sent_messages,
-        (i.MESSAGES, ("received",)): channel.received_messages,
-        (i.BYTES, ("sent",)): transport.get("bytes_sent", 0),
-        (i.BYTES, ("received",)): transport.get("bytes_received", 0),
-        (i.BUSY_TIME, ()): channel.busy_time,
-        (i.PACKETS_LOST, ()): transport.get("packets_lost", 0),
-        (i.STREAMS_REFUSED, ()): transport.get("streams_refused", 0),
-        (i.PREAMBLE_DROPPED, ()): transport.get("preambles_crowded", 0),
-    }
+    return [
+        channel.sent_messages,
+        channel.received_messages,
+        transport.get("bytes_sent", 0),
+        transport.get("bytes_received", 0),
+        channel.busy_time,
+        transport.get("packets_lost", 0),
+        transport.get("streams_refused", 0),
+        transport.get("preambles_crowded", 0),
+    ]
 
 
 def _one(number: float) -> list[_Number]:
