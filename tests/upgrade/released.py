@@ -81,7 +81,7 @@ FILES = (
     "simulation/maps/test_class_versions.py",
     "simulation/maps/test_flush.py",
     "simulation/membership/test_attachment.py",
-    "simulation/membership/test_goodbyes.py",
+    "simulation/membership/test_stop_notices.py",
     "simulation/node/test_beginnings_and_ends.py",
     "simulation/node/test_effects.py",
     "simulation/node/test_last_messages.py",
