@@ -379,6 +379,9 @@ def tables(document: Document) -> str:
         of_figure(f"per second, {document['network']}", "rate"),
         of_figure("CPU time of each, in µs", "cpu_us"),
         _by_system("other figures", document["rows"], "figure", others, TABLE_SYSTEMS),
+        "These tables don't aim to beat Mnesia and `pg`. A bare model in Python, without limits, a broadcast tree or "
+        "anti-entropy, only equals them. So the work on speed stops at [lower targets]"
+        "(../README.md#the-gain-of-bytes-columns-and-bundles), which also compare 0.15.0 with 0.14.0.",
     ]
     return "\n\n".join(parts)
 

@@ -1,6 +1,6 @@
 """Replicated maps, the registry and broadcasts on three hosts, beside Mnesia's dirty operations and OTP's ``pg``.
 
-    python -m benchmarks tables [--count 20000] [--names 100000] [--rounds 5] [--baseline DIRECTORY] [--json PATH]
+    python -m benchmarks tables [--count 20000] [--names 100000] [--rounds 5] [--baseline DIRECTORY] [--without-otp]
 
 Keys are integers. Values have 64 bytes, or are frozen dataclasses with five fields. Each name has a process of its own.
 A write counts when all three nodes have it, and its CPU time is that of all three. A read counts only the time of its
@@ -200,12 +200,12 @@ def one_round(
             yield "late_join", system, _start(stack, start, hosts).late_join(names)
 
 
-def main(size: int, names: int, rounds: int, baseline: Path | None) -> dict[str, Any]:
+def main(size: int, names: int, rounds: int, baseline: Path | None, *, with_otp: bool = True) -> dict[str, Any]:
     starts: dict[str, systems.Start] = {"ours": systems.ours}
     versions, left_out = {"barrel_p2p": our_version()}, {}
     if baseline is not None:
         starts["baseline"] = partial(systems.ours, package=baseline)
-    if (why := systems.why_no_otp()) is None:
+    if (why := systems.why_no_otp() if with_otp else "--without-otp") is None:
         starts["otp"] = systems.otp
         starts["otp_delay"] = partial(systems.otp, batches=True)
         versions |= Otp("otp", tls=False).versions()
@@ -231,9 +231,10 @@ if __name__ == "__main__":
     parser.add_argument("--names", type=int, default=100_000, help="names in the registry that a node joins")
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--baseline", type=build_directory, help="the directory of a build, such as the last release")
+    parser.add_argument("--without-otp", action="store_true", help="halves the time of a comparison of two builds")
     parser.add_argument("--json", type=Path)
     given = parser.parse_args()
     record = Record("tables", given.json, full_size=has_defaults(parser, given, but=("baseline",)))
-    document = main(given.count, given.names, given.rounds, given.baseline)
+    document = main(given.count, given.names, given.rounds, given.baseline, with_otp=not given.without_otp)
     print(page.tables(document), page.table_targets(document), sep="\n\n")
     record.write(document)

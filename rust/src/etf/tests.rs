@@ -1,5 +1,5 @@
 use super::canonical::Canonical;
-use super::check::Check;
+use super::check::{is_portable, Check};
 use super::{write, Apart, AtomText, Fail, Fault, Limits, Reader, MAX_DEPTH};
 
 fn check_with(data: &[u8], limits: Limits) -> Result<usize, String> {
@@ -93,6 +93,25 @@ fn whole_terms_are_read_to_their_end_and_cut_ones_never() {
         data.extend(b"rest");
         assert_eq!(check(&data), Ok(data.len() - 4), "seed {seed} with a tail");
     }
+}
+
+#[test]
+fn a_map_is_portable_exactly_if_its_keys_differ() {
+    let mut repeated = 0;
+    for seed in 1..3_000 {
+        let mut random = Random(seed);
+        let mut data = vec![131];
+        write::head(&mut data, super::tag::MAP, 4);
+        for _ in 0..4 {
+            random_term(&mut random, 1, &mut data);
+            data.push(super::tag::NIL);
+        }
+        let keys_differ = canonical_form(&data[1..], Limits::default(), &[]).is_ok();
+        let is_taken = is_portable(&data, Limits::default());
+        assert_eq!(is_taken, keys_differ, "seed {seed}: {data:02x?}");
+        repeated += usize::from(!keys_differ);
+    }
+    assert!(repeated > 100);
 }
 
 #[test]
