@@ -169,6 +169,7 @@ def test_whatever_a_map_takes_can_be_read_stored_and_passed_on(values, replaced)
     state, from_disk, old = new_state(), new_state(), MapState(B, NOW)
     state.merge(delta, NOW)
     in_map_form(delta, CODEC)
+    list(delta_slices(delta, 1) or ())
     entries = list(state.map.entries())
     rows = [write_row(entry, CODEC) for entry in entries]
     assert not from_disk.restore([read_packed_row(row, CODEC) for row in rows], None, NOW)

@@ -46,15 +46,18 @@ def write_columns(entries: Sequence[Entry]) -> Columns:
 
 
 def is_columns(delta: Any) -> bool:
-    """Whether a term has columns of equal length. Their items may be anything."""
+    """Whether a term has the tag and a list of keys. Whoever reads the other columns asks ``are_whole`` first."""
     if type(delta) is not tuple or len(delta) != 7:
         return False
-    tag, are_encoded, keys, values, writers, stamps, others = delta
-    if type(tag) is not Atom or tag != COLUMNS or type(are_encoded) is not bool:
-        return False
-    if type(keys) is not list or type(values) is not list or type(stamps) is not bytes:
-        return False
+    return type(delta[0]) is Atom and delta[0] == COLUMNS and type(delta[2]) is list
+
+
+def are_whole(columns: Columns) -> bool:
+    """Whether the columns have equal lengths. Their items may be anything."""
+    _, is_encoded, keys, values, writers, stamps, others = columns
     count = len(keys)
+    if type(is_encoded) is not bool or type(values) is not list or type(stamps) is not bytes:
+        return False
     if len(values) != count or len(stamps) != count * STAMP_BYTES:
         return False
     return (type(writers) is not list or len(writers) == count) and (type(others) is not list or len(others) == count)

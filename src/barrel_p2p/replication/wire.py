@@ -144,7 +144,7 @@ def read_entries(term: Any, rules: Rules, wall_ms: int, *, are_encoded: bool = F
         pairs = islice(term.items(), rules.max_entries)
         entries, malformed = unchecked(ENTRIES.read, pairs, rules.small_bytes, pack_value)
         excess = len(term) - rules.max_entries
-    elif columns.are_encoded(term) and rules.codec is None:
+    elif rules.codec is None and columns.are_encoded(term) is True:
         read.refuse("bad_shape", len(columns.keys_in(term)))
         return read
     else:
@@ -181,6 +181,8 @@ def read_entries(term: Any, rules: Rules, wall_ms: int, *, are_encoded: bool = F
 
 def _read_columns(term: Any, rules: Rules, pack_value: Callable[[Any], Any] | None) -> tuple[list[Entry], list[str]]:
     """The entries of the right shape, and the reason for each other one. Unlike a map, columns could repeat a key."""
+    if not columns.are_whole(term):
+        return [], ["no_map"]
     rows, stamps = columns.rows_and_stamps(term)
     pack_value = _as_it_is if columns.are_encoded(term) else pack_value
     rows = islice(rows, rules.max_entries)
@@ -309,7 +311,8 @@ def delta_slices(delta: Any, size: int | None = None) -> Iterator[Any] | None:
     count = len(keys_in(delta))
     if is_columns(delta):
         step = size or PART_ENTRIES
-        starts = range(0, min(count, MAX_ENTRIES), step)
-        return None if count <= step else (columns.cut(delta, start, start + step) for start in starts)
+        if count <= step or not columns.are_whole(delta):
+            return None
+        return (columns.cut(delta, start, start + step) for start in range(0, min(count, MAX_ENTRIES), step))
     step = size or SLICE_ENTRIES
     return None if count <= step else map(term_map, batched(islice(delta.items(), MAX_ENTRIES), step))
