@@ -24,6 +24,7 @@ from harness.distribution.pairs import (
     dialer,
     events_of,
     pinned,
+    unsigned_positions,
 )
 
 
@@ -84,7 +85,7 @@ def test_no_cut_changes_what_a_dialer_sees(points: list[int], tail: bytes) -> No
 
 @pytest.mark.slow
 def test_no_changed_byte_ends_with_both_sides_content() -> None:
-    """Every byte of both directions, once: at least one side notices, and nobody raises."""
+    """Every byte of both directions, once: at least one side notices, or the byte decides nothing. Nobody raises."""
     for direction, size in ((d, len(data)) for d, data in GOOD.items()):
         for position in range(size):
             passed = {"to bob": 0, "to alice": 0}
@@ -96,8 +97,10 @@ def test_no_changed_byte_ends_with_both_sides_content() -> None:
                     data[at - start] ^= 1 << at % 8  # type: ignore[index]
                 return bytes(data)
 
-            reasons = strict_pair(bend=bend).run().reasons
-            assert reasons != ("ok", "ok"), (direction, position)
+            pair = strict_pair(bend=bend).run()
+            if pair.reasons == ("ok", "ok"):
+                assert position in unsigned_positions(GOOD[direction]), (direction, position)
+                assert pair.alice.version == pair.bob.version == 3
 
 
 @pytest.mark.slow
@@ -111,7 +114,8 @@ def test_no_changed_byte_of_a_proof_gets_past_the_one_who_asked_for_it() -> None
             data[position] ^= 1 << bit
             bob = acceptor(config(BOB, BOB_KEYS), check_pin=pinned({ALICE: ALICE_KEYS}))
             bob.receive_data(bytes(data), now=0.1, wall_ms=WALL)
-            assert not any(isinstance(event, Authenticated) for event in events_of(bob)), (position, bit)
+            if any(isinstance(event, Authenticated) for event in events_of(bob)):  # The nonce's mark overrules it.
+                assert (position, data[position], bob.version) == (3, 2, 3), "only the version of the HELLO may fall"
 
 
 @pytest.mark.slow

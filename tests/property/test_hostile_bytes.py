@@ -33,6 +33,7 @@ from harness.distribution.pairs import (
     dialer,
     events_of,
     pinned,
+    unsigned_positions,
 )
 from harness.paths import VECTORS
 
@@ -138,7 +139,7 @@ def test_an_exchange_with_new_keys_and_a_changed_bit_does_not_end_well(at: int, 
 
     def bend(way: str, data: bytes) -> bytes:
         start, passed[way] = passed[way], passed[way] + len(data)
-        if way == where and start <= at < passed[way]:
+        if way == where and start <= at < passed[way] and at - start not in unsigned_positions(data):
             did.append(at)
             changed_data = bytearray(data)
             changed_data[at - start] ^= 1 << bit

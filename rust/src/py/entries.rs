@@ -291,7 +291,7 @@ impl<'py> Write<'py> {
         }
     }
 
-    /// The Erlang library keeps and sends every dot. We keep the greatest of each node.
+    /// The Erlang library keeps and sends every dot (Erlang-0.1.0). We keep the greatest of each node.
     fn other_writers(&self) -> PyResult<Option<Bound<'py, PyDict>>> {
         let mut stamps = None;
         for dot in &self.earlier {

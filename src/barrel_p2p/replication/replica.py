@@ -380,7 +380,7 @@ class Replica(TableMachine[Event, Action]):
                     self._send_whole(peer)
 
     def _needs_telling(self, peer: _Peer) -> bool:
-        """Whether a peer is an Erlang node that won't ask for what it has missed."""
+        """Whether a peer is an Erlang node that won't ask for what it has missed (Erlang-0.1.0)."""
         if peer.python:
             return False
         if self._has_holders:

@@ -10,6 +10,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from barrel_p2p.auth.exchange import AuthConfig, Authenticated
 from barrel_p2p.auth.fingerprint import PinVerdict
 from barrel_p2p.auth.roles import AuthAcceptor, AuthDialer
+from barrel_p2p.auth.wire import Challenge, Hello, decode
 from barrel_p2p.distribution.connect.handshake import (
     Connected,
     Framing,
@@ -79,6 +80,20 @@ def dialer(
 
 def acceptor(setup: AuthConfig, *, binding: bytes = BINDING, check_pin: Any = anyone, now: float = 0.0) -> AuthAcceptor:
     return AuthAcceptor(setup, binding=binding, nonce=b"\x02" * 32, now=now, check_pin=check_pin)
+
+
+def unsigned_positions(data: bytes) -> set[int]:
+    """Where some whole frames have the version of a HELLO, and the time of a CHALLENGE. No signature covers these."""
+    positions, start = set[int](), 0
+    while start < len(data):
+        end = start + 2 + int.from_bytes(data[start : start + 2], "big")
+        frame = decode(data[start + 2 : end])
+        if isinstance(frame, Hello):
+            positions.add(start + 3)
+        elif isinstance(frame, Challenge):
+            positions.update(range(end - 8, end))
+        start = end
+    return positions
 
 
 class AuthPair:

@@ -32,10 +32,10 @@ Differences from the paper, none of which an Erlang node notices:
 - A broadcast may be a bundle of many (``bundles.py``). Whoever has seen a bundle has seen its parts.
 - Every table is bounded (see ``PlumtreeConfig``).
 
-Erlang neighbours: an Erlang node that accepts our NEIGHBOR doesn't tell its own broadcast, which would send us nothing.
-A GRAFT for an id that nobody has makes it send, and requests nothing else. It requests a missing payload only from the
-first announcer, and only once. So a node that stops sends it the payloads that it has just announced, up to
-``HAND_OVER_BYTES``.
+Erlang neighbours (Erlang-0.1.0): an Erlang node that accepts our NEIGHBOR doesn't tell its own broadcast, which would
+send us nothing. A GRAFT for an id that nobody has makes it send, and requests nothing else. It requests a missing
+payload only from the first announcer, and only once. So a node that stops sends it the payloads that it has just
+announced, up to ``HAND_OVER_BYTES``.
 
 Strangers: a message can come from a peer outside the active view. We may have dropped the peer just now, or it is an
 Erlang node that took us into its view without telling us. Its broadcasts are delivered, but it doesn't become a branch,
