@@ -23,7 +23,7 @@ from barrel_p2p.copies.first_copy import FirstCopy
 from barrel_p2p.disk.directory import DataDir
 from barrel_p2p.errors import ConfigError
 from barrel_p2p.groups.service import GROUPS
-from barrel_p2p.node.client_address import first_host, place_by_dns
+from barrel_p2p.node.client_address import first_host, listen_host_by_dns
 from barrel_p2p.node.config import without_those_of_the_node
 from barrel_p2p.node.config.node_options import NodeOptions
 from barrel_p2p.node.config.settings import checked_options
@@ -57,8 +57,7 @@ def client(**options: Unpack[NodeOptions]) -> Node:
     finds services by their names. It owns no keys of ``node.placement``, and doesn't vote. Nodes of this library don't
     pin its key. It forgets the keys that it has pinned itself.
 
-    Its name has the address from which it reaches its first contact. So the name can change at the start, if that
-    contact has a DNS name. A client that starts in a forked child gets a new name there.
+    It listens where it reaches its first contact. A client that starts in a forked child gets a new name there.
 
     For blocking code, use ``barrel_p2p.sync.client``.
 
@@ -133,9 +132,8 @@ class Client(BaseClient):
         await super().start()
 
     async def _start(self, stack: contextlib.AsyncExitStack) -> None:
-        if (place := await place_by_dns(self._given_options)) is not None:
-            self.name = self._name_at(place.host)
-            self.options = replace(self._given_options, listen_host=place.listen_host)
+        if (host := await listen_host_by_dns(self._given_options)) is not None:
+            self.options = replace(self._given_options, listen_host=host)
         stack.push_async_callback(in_own_thread, self._remove_directory)
         await in_own_thread(self._make_directory)
         await super()._start(stack)

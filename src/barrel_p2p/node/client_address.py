@@ -1,11 +1,12 @@
 """Chooses a client's address: that from which it reaches its first contact, because members can dial it there.
 
 An IP address of the contact decides at once. A DNS name can take seconds, so it is resolved at the client's start.
+It then decides only where the client listens. Its name stays, because programs and ``admin_nodes`` rely on it.
 """
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple
+from typing import Final
 
 from barrel_p2p.distribution.connect.carrier import all_addresses
 from barrel_p2p.net.discovery.contacts import Contacts
@@ -19,20 +20,13 @@ ELSEWHERE: Final = "192.0.2.1"  # an address of RFC 5737 that belongs to nobody:
 ELSEWHERE_IPV6: Final = "2001:db8::1"  # the same, of RFC 3849
 
 
-class Place(NamedTuple):
-    """The host in a client's name, and its option ``listen_host``."""
-
-    host: str
-    listen_host: str
-
-
 def own_address(target: str) -> str | None:
     """The address of this host that packets to an IP address leave from. None if there is no route."""
     return source_address((target, DISCARD_PORT))
 
 
 def first_host(options: Options) -> str:
-    """The host in a client's name before its start. This host alone if no node is known."""
+    """The host in a client's name. This host alone if no node is known."""
     if (chosen := _chosen_host(options)) is not None:
         return chosen
     contact = _first_contact(options)
@@ -44,22 +38,18 @@ def first_host(options: Options) -> str:
     return own_address(ELSEWHERE) or by_ipv6 or LOOPBACK
 
 
-async def place_by_dns(options: Options) -> Place | None:
-    """The place of a client whose first contact has a DNS name. None if ``first_host`` has found the place already.
+async def listen_host_by_dns(options: Options) -> str | None:
+    """Where a client listens whose first contact has a DNS name. None if its options decide, or its name.
 
     Debian resolves a machine's own name to 127.0.1.1, and a name may get its records later. Neither tells where the
-    other members are, so the client then listens on all addresses.
+    other members are, so the client then listens on all addresses. Over TCP, members dial only the name's address.
     """
     contact = _first_contact(options)
-    if contact is None or _chosen_host(options) is not None or not _needs_dns(contact, options):
+    if contact is None or options.listen_host or options.over_tcp or not _needs_dns(contact, options):
         return None
     found = await _addresses_of(contact, options)
     far = sorted((address for address in found if not is_loopback(address)), key=lambda address: ":" in address)
-    source = next(filter(None, map(own_address, far)), None)
-    if source is None:
-        return Place(first_host(options), options.listen_host or all_addresses(far))
-    fits_name = ":" not in source or _allows_ipv6_name(contact)
-    return Place(source if fits_name else first_host(options), options.listen_host or source)
+    return next(filter(None, map(own_address, far)), None) or all_addresses(far)
 
 
 def _chosen_host(options: Options) -> str | None:
