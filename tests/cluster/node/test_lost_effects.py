@@ -62,6 +62,17 @@ async def test_the_stop_of_a_client_raises_once_for_its_lost_write():
     await script.stop()
 
 
+async def test_stop_raises_also_if_the_whole_run_handles_another_error():
+    try:
+        raise KeyError("tea")
+    except KeyError:
+        script = client(discovery_dir=None)
+        await script.start()
+        script.maps.open("orders")["tea"] = 3
+        with pytest.raises(FlushError, match="may be lost"):
+            await script.stop()
+
+
 async def test_nodes_that_share_a_map_and_stop_in_turn_log_no_warning(cluster, caplog):
     alice, bob = await cluster.neighbours("alice", "bob")
     (await alice.maps.aopen("settings"))["model"] = "v2"
