@@ -35,7 +35,8 @@ def no_instance(name: Any, registry: RegistryService, call: Any) -> NoProc:
 
 def no_match(to: ServerName, instances: Collection[Instance], call: Any) -> NoProc:
     """List the values that exist for the keys of ``where``. An instance without those keys shows all its metadata."""
-    asked = set() if to._labels is None else set(map(term_key, to._labels.given.get("where", ())))
+    where = {} if to._labels is None else to._labels.given.get("where", {})
+    asked = set(map(term_key, where))
     examples: dict[object, Instance] = {}
     for instance in islice(instances, MAX_INSTANCES):
         values = frozenset(item for item in instance.items if item[0] in asked)
@@ -45,7 +46,11 @@ def no_match(to: ServerName, instances: Collection[Instance], call: Any) -> NoPr
         relevant = {key: value for key, value in instance.meta.items() if term_key(key) in asked}
         texts.append(shown(relevant or instance.meta, MAX_NAME))
     listed = ", ".join(sorted(texts)) + (", ..." if len(examples) > MAX_LISTED else "")
-    return NoProc(NOPROC, f"no instance matches {to!r}. The instances have {listed}", call=call)
+    text = f"no instance matches {to!r}. The instances have {listed}"
+    for key, value in where.items():
+        if isinstance(value, (set, frozenset)) and any(each.meta.get(key) == value for each in examples.values()):
+            text += f". A set means any of its items: to match the very set of {key!r}, write {{frozenset(...)}}"
+    return NoProc(NOPROC, text, call=call)
 
 
 @lru_cache(maxsize=64)

@@ -269,6 +269,13 @@ async def test_values_compare_as_terms_and_the_error_lists_them(world):
 
 
 @story
+async def test_the_error_tells_how_to_match_a_very_set(world):
+    caller, _, _ = await labelled_fleet(world, {"tags": {"a", "b"}})
+    with pytest.raises(NoProc, match=r"the very set of 'tags', write {frozenset"):
+        await caller.run(call, pool(where={"tags": {"a", "b"}}), 0)
+
+
+@story
 async def test_a_set_means_any_of_its_items(world):
     caller, hosts, _ = await labelled_fleet(world, V1 | NEAR, V2 | FAR, {"version": 3}, {"version": {1, 2}})
 
