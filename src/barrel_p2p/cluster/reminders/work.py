@@ -190,7 +190,7 @@ class Schedule(Work):
         if last is None:
             return first
         text = "the schedule %r is over a minute late, so one call stands for its runs from %s to %s"
-        log.info(text, self._name, self.times.local(first), self.times.local(last))
+        log.warning(text, self._name, self.times.local(first), self.times.local(last))
         return last
 
     def _warn_of_backlog(self, first: int, run: int, wall_ms: int) -> None:
