@@ -22,9 +22,7 @@ from barrel_p2p.support.executors import OrderedExecutor, in_own_thread
 from barrel_p2p.support.threads import make_way
 
 WATCH_S: Final = 1.0  # The poll interval for deleted files, and for room on a full disk.
-IDLE_POLLS: Final = (
-    10  # Without writes, only one of so many polls is made. Its threads cost more than all other timers.
-)
+IDLE_POLLS: Final = 10  # Without writes, one of so many polls is made. A poll's threads cost more than all timers.
 
 
 class Disk(Protocol):

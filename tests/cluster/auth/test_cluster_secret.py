@@ -35,7 +35,7 @@ async def test_a_replaced_container_comes_back_with_an_empty_disk(cluster: Clust
 @pytest.mark.parametrize("options", [{}, {"cluster_secret": NEW}], ids=["no secret", "another secret"])
 async def test_only_those_who_know_the_secret_are_members(cluster: Cluster, options: dict[str, Any]) -> None:
     member, stranger = await cluster.node("db", cluster_secret=OLD), await cluster.node("shop", **options)
-    with pytest.raises(AuthError, match="Give both nodes the same cluster_secret"):
+    with pytest.raises(AuthError, match="give both nodes the same cluster_secret"):
         await stranger.connect(member.name, member.listen_address)
     with pytest.raises(AuthError, match="cluster_secret"):
         await member.connect(stranger.name, stranger.listen_address)
