@@ -7,6 +7,20 @@ Services read it, and follow three rules:
 2. Nobody waits twice for a silent path. Services go around it until it answers again.
 3. Only responsive members carry the overlay.
 
+Five properties of ``Peer`` suggest that a node is gone, even before its lease ends:
+
+==========================  =========================================  ===============================================
+property                    evidence                                   use it to
+==========================  =========================================  ===============================================
+``was_killed``              its channel ended at a closed port         drop its messages or names
+``may_have_wrong_address``  only a dial met a member's closed port     keep counting on its data
+``has_closed_port``         either of the two above                    move work, where a wrong guess is cheap
+``is_not_listening``        the last dial met a closed port            judge a node without a lease, or over TCP
+``has_exited``              ``is_not_listening``, or ``State.ENDED``   tell a node that has ended from one cut off
+==========================  =========================================  ===============================================
+
+``has_exited`` doesn't include ``was_killed``. ``MembershipTable.is_gone`` combines ``has_closed_port`` with the lease.
+
 The model is the ``nodeState`` of HashiCorp's memberlist.
 """
 
