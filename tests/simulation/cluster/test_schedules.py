@@ -263,7 +263,8 @@ async def test_one_call_without_the_time_stands_for_all_runs_that_are_over_a_min
     assert len(calls) == extra_calls
     await asyncio.sleep(30)
     assert len(calls) == extra_calls + 3
-    assert not logged(world, "schedule", logging.WARNING)
+    assert len(logged(world, "one call stands for", logging.WARNING)) == (outage_s > 60)
+    assert not logged(world, "makes up each run") + logged(world, "skips its runs")
 
 
 @pytest.mark.slow
