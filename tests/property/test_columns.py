@@ -44,7 +44,7 @@ def contents(state):
 
 def columns_of(*values):
     stamps = pack(NOW).to_bytes(10) * len(values)
-    return COLUMNS, True, list(range(len(values))), list(values), A, stamps, 0
+    return COLUMNS, True, list(values), A, stamps, 0, *range(len(values))
 
 
 @pytest.mark.parametrize("seed", seeds(10, for_release=300))
@@ -144,11 +144,11 @@ def test_a_short_value_that_would_fill_the_memory_of_its_reader_is_refused(limit
 
 def test_columns_that_repeat_a_key_or_differ_in_length_store_nothing_twice():
     good = columns_of(encode(0), encode(1))
-    assert new_state().merge((*good[:2], ["k", b"k"], *good[3:]), NOW).refused == {"bad_key": 1}
-    assert new_state().merge((*good[:5], good[5][:-1], 0), NOW).refused == {"no_map": 1}
+    assert new_state().merge((*good[:6], "k", b"k"), NOW).refused == {"bad_key": 1}
+    assert new_state().merge((*good[:4], good[4][:-1], *good[5:]), NOW).refused == {"no_map": 1}
     assert new_state(max_entries=1).merge(good, NOW).refused == {"too_many": 1}
     assert MapState(HERE, NOW).merge(good, NOW).refused == {"bad_shape": 2}
-    assert cut(good, 1, 2) == (*columns_of(encode(1))[:2], [1], *columns_of(encode(1))[3:])
+    assert cut(good, 1, 2) == (*columns_of(encode(1))[:6], 1)
 
 
 @st.composite
@@ -163,7 +163,7 @@ ANYTHING = st.recursive(st.sampled_from([0, 1, True, None, A, b"", bytes(20), {}
 
 
 @examples(900)
-@given(st.lists(damaged_values(), min_size=2, max_size=2), st.dictionaries(st.integers(1, 6), ANYTHING, max_size=1))
+@given(st.lists(damaged_values(), min_size=2, max_size=2), st.dictionaries(st.integers(1, 7), ANYTHING, max_size=1))
 def test_whatever_a_map_takes_can_be_read_stored_and_passed_on(values, replaced):
     delta = tuple(replaced.get(number, column) for number, column in enumerate(columns_of(*values)))
     state, from_disk, old = new_state(), new_state(), MapState(B, NOW)
