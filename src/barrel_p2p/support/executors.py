@@ -39,6 +39,7 @@ class _Job(Struct):
                 self.future.set_result(self.call())
             except BaseException as error:
                 self.future.set_exception(error)
+                del self  # The traceback has this frame. The cycle would keep the arguments until a collection.
 
 
 def in_thread(work: Callable[..., Result], *args: Any) -> asyncio.Future[Result]:

@@ -50,4 +50,4 @@ async def test_threads_run_the_programs_code_with_the_variables_of_the_nodes_sta
     shop.export(echo, module="app")
     arrived = await web.rpc(shop.name, "app", "echo", [[Probe(), [None] * 40_000]], timeout=30)
     assert arrived[0] == ("barrel-decode_0" if has_gil() else "barrel_p2p-io", 78)
-    assert await offload(tuple, Probe(), node=web) == ("barrel_p2p-offload_0" if has_gil() else "barrel_p2p-io", 78)
+    assert await offload(tuple, Probe(), node=web) == ("barrel_p2p-io", 78)
