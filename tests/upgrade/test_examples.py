@@ -205,10 +205,23 @@ def counter(stage: Stage) -> None:
     assert stage.visit(bob, lambda node: call(("counter", bob), 42, timeout=30), has_cookie=False) == 42
 
 
-def pool(stage: Stage) -> None:
-    for name in ("one", "two", "three"):
-        stage.node(f"{name}@127.0.0.1", "primes:work")
-    assert stage.run("primes.py").endswith("100 of 100 jobs done, 41538 primes\n")
+def gateway(stage: Stage) -> None:
+    first, port = "one@127.0.0.1", reserve_port()
+    stage.environ |= {"BARREL_CONTACT_NODES": first, "BARREL_ADMIN_NODES": "*@127.0.0.1"}
+    stage.environ |= {"MODEL": "echo", "VERSION": "1"}
+    for name in "one", "two", "three":
+        stage.node(f"{name}@127.0.0.1", "worker:main")
+    stage.visit(first, lambda node: until(lambda: len(node.registry.lookup("models")) == 3, 90))
+    stage.run(*BARREL, "maps", "put", first, "routes", '"echo"', '{"stable": 1}')
+    stage.run(*BARREL, "maps", "put", first, "limits", '"acme"', '{"per_minute": 600, "at_once": 3}')
+    stage.start("-m", "uvicorn", "front:app", "--port", str(port))
+    front = f"http://127.0.0.1:{port}"
+    block_until(lambda: get(f"{front}/openapi.json"), 90)
+    session = json.loads(get(Request(f"{front}/sessions?tenant=acme&user=ann", method="POST")))
+    assert get(Request(f"{front}/generate/echo?session={session}&prompt=green+tea", method="POST")) == "green tea "
+    batch = f"{front}/batches/low/menu?session={session}&model=echo"
+    get(Request(batch, b'["tea", "jam"]', {"Content-Type": "application/json"}, method="PUT"))
+    block_until(lambda: json.loads(get(batch))["answers"] == ["tea ", "jam "], 90)
 
 
 def deploy(stage: Stage) -> None:
@@ -304,10 +317,10 @@ STORIES: dict[str, Callable[[Stage], None]] = {
     "examples/devices": devices,
     "examples/django": django,
     "examples/fleet": fleet,
+    "examples/gateway": gateway,
     "examples/jobs": jobs,
     "examples/orders": orders,
     "examples/phoenix": phoenix,
-    "examples/pool": pool,
     "examples/relay": relay,
     "examples/upstreams": upstreams,
     "examples/web": web,

@@ -26,7 +26,7 @@ def start(tmp_path):
     return start
 
 
-def test_the_last_release_keeps_expired_keys_and_none_returns_from_there(last_release, start):
+def test_no_expired_key_returns_from_a_node_of_the_last_release_without_ttl_ms(last_release, start):
     with start(last_release, OLD) as old, start(TODAY, NEW, [OLD]) as new:
         old.ask("open_sessions", False)
         new.ask("open_sessions", True)
@@ -35,7 +35,7 @@ def test_the_last_release_keeps_expired_keys_and_none_returns_from_there(last_re
         new.ask("has_sessions", [])
         assert new.ask("compare_sessions") == []
         assert old.ask("compare_sessions") == ["ann", "bob"]
-        assert not old.complaints()
+        assert ["ttl_ms=None here" in line for line in old.complaints()] == [True]
         assert ["ttl_ms=3000 here" in line for line in new.complaints()] == [True]
 
 
