@@ -51,7 +51,13 @@ BREAKS: tuple[Break, ...] = (
     Break("a schedule whose function doesn't take the time"),
     # Changes with an error
     Break("`await node.stop()` on a `Node` that has never joined"),
-    Break("`remind` or `cancel` on a `Node` that has never joined"),
+    Break(
+        "`remind` or `cancel` on a `Node` that has never joined",
+        tests=tuple(
+            f"simulation/node/test_effects.py::test_the_effect_arrives_or_the_program_gets_an_error[{row}-cut off]"
+            for row in ("set a reminder", "cancel a reminder")
+        ),
+    ),
 )
 
 #: The differences of the API that a row allows.
