@@ -56,7 +56,7 @@ def is_columns(delta: Any) -> bool:
 def are_whole(columns: Columns) -> bool:
     """Whether the columns have equal lengths. Their items may be anything."""
     _, is_encoded, values, writers, stamps, others = columns[:_FIRST_KEY]
-    count = len(columns) - _FIRST_KEY
+    count = count_in(columns)
     if type(is_encoded) is not bool or type(values) is not list or type(stamps) is not bytes:
         return False
     if len(values) != count or len(stamps) != count * STAMP_BYTES:
@@ -66,6 +66,10 @@ def are_whole(columns: Columns) -> bool:
 
 def are_encoded(columns: Columns) -> bool:
     return columns[1]
+
+
+def count_in(columns: Columns) -> int:
+    return len(columns) - _FIRST_KEY
 
 
 def keys_in(columns: Columns) -> list[Any]:

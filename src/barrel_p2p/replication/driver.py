@@ -31,7 +31,7 @@ from barrel_p2p.replication.joiner import Joiner
 from barrel_p2p.replication.receipts import EqualBuckets, MissingEntries, Receipt
 from barrel_p2p.replication.relayed_paths import RelayedPaths
 from barrel_p2p.replication.replica import Replica
-from barrel_p2p.replication.wire import DELTA, delta_parts, delta_slices, in_map_form, keys_in
+from barrel_p2p.replication.wire import DELTA, count_in, delta_parts, delta_slices, in_map_form
 from barrel_p2p.support.blocks import contextmanager
 from barrel_p2p.support.futures import set_result, waiting_in
 from barrel_p2p.support.slices import in_slices
@@ -385,7 +385,7 @@ class ReplicaDriver(PeerDriver):
             self._send_what_fits(peer, message)
 
     def _has_entries(self, message: tuple[Any, ...]) -> bool:
-        return self._slices is not None and message[0] == "full_sync" and bool(keys_in(message[2]))
+        return self._slices is not None and message[0] == "full_sync" and count_in(message[2]) > 0
 
     def _send_delta(self, peer: Atom, delta: Any) -> None:
         self._send_what_fits(peer, (Atom("full_sync"), self._context.name, delta))
@@ -397,7 +397,7 @@ class ReplicaDriver(PeerDriver):
         except EncodeError as error:
             halves = None
             if self._has_entries(message):
-                halves = delta_slices(message[2], (len(keys_in(message[2])) + 1) // 2)
+                halves = delta_slices(message[2], (count_in(message[2]) + 1) // 2)
             if halves is None:
                 text = "%s misses a part of %s: %s"
                 log.warning(text, peer, self._name, error, extra={"peer": peer})

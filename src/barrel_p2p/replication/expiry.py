@@ -28,7 +28,7 @@ from barrel_p2p.replication.hlc import WallClock, is_far_ahead, pack
 from barrel_p2p.replication.map_state import MapState
 from barrel_p2p.replication.ormap import Change
 from barrel_p2p.replication.stamp_queue import StampQueue
-from barrel_p2p.replication.wire import delta_parts, keys_in
+from barrel_p2p.replication.wire import count_in, delta_parts
 from barrel_p2p.term.size import weigh
 from barrel_p2p.term.types import Atom
 
@@ -132,7 +132,7 @@ class ExpiringState(MapState):
         """Expired values must not keep others out while they wait for their timer."""
         freed: list[Change] = []
         below = self.expired_below()
-        if self.by_age.may_have_below(below) and (count := len(keys_in(delta))):
+        if self.by_age.may_have_below(below) and (count := count_in(delta)):
             size = (OVERHEAD_BYTES + AROUND_PAIR_BYTES) * count
             with suppress(EncodeError):  # The merge refuses such a term.
                 size += weigh(delta)

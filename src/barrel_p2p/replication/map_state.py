@@ -53,9 +53,9 @@ from barrel_p2p.replication.wire import (
     ENTRIES,
     Rules,
     copy_parts,
+    count_in,
     delta_parts,
     delta_term,
-    keys_in,
     read_entries,
 )
 from barrel_p2p.term.keys import term_key
@@ -337,7 +337,7 @@ class MapState:
             applied.answers = list(delta_parts(merged.removed_before))
         if merged.outdated:
             applied.corrections = list(delta_parts(merged.outdated))
-        if merged.changes and len(merged.changes) == len(keys_in(delta)):
+        if merged.changes and len(merged.changes) == count_in(delta):
             applied.merged.append(delta)
         elif merged.changes:
             applied.merged.append(delta_term([change.new for change in merged.changes if change.new is not None]))

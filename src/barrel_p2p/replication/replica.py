@@ -60,7 +60,7 @@ from typing import Any, ClassVar, Final
 
 from msgspec import Struct, field
 
-from barrel_p2p.replication.columns import is_columns
+from barrel_p2p.replication.columns import is_columns, keys_in
 from barrel_p2p.replication.crdt import FORGOTTEN_AT_ONCE, Applied, Comparable, Replicated
 from barrel_p2p.replication.digests import (
     MAX_COUNT,
@@ -113,7 +113,7 @@ from barrel_p2p.replication.replica_events import (
 from barrel_p2p.replication.send_queues import MAX_QUEUED, Message, SendQueues
 from barrel_p2p.replication.values_only import ValuesOnly
 from barrel_p2p.replication.vector_wire import ABRIDGED, read_summary, split_abridged
-from barrel_p2p.replication.wire import DELTA, keys_in
+from barrel_p2p.replication.wire import DELTA
 from barrel_p2p.support.backoff import Backoff
 from barrel_p2p.support.machine import StartTimer, TableMachine, TimerFired
 from barrel_p2p.term.node_name import has_ephemeral_name

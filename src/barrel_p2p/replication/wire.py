@@ -14,7 +14,7 @@ Each node reads each write, so the shapes are read in Rust (``py/entries.rs``).
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from itertools import islice, repeat
 from typing import Any, Final
@@ -145,11 +145,11 @@ def read_entries(term: Any, rules: Rules, wall_ms: int, *, are_encoded: bool = F
         entries, malformed = unchecked(ENTRIES.read, pairs, rules.small_bytes, pack_value)
         excess = len(term) - rules.max_entries
     elif rules.codec is None and columns.are_encoded(term) is True:
-        read.refuse("bad_shape", len(columns.keys_in(term)))
+        read.refuse("bad_shape", columns.count_in(term))
         return read
     else:
         entries, malformed = _read_columns(term, rules, pack_value)
-        excess = len(columns.keys_in(term)) - rules.max_entries
+        excess = columns.count_in(term) - rules.max_entries
     for fault in malformed:
         read.refuse(fault)
     if excess > 0:
@@ -203,11 +203,11 @@ def entries_in(delta: Any) -> list[Entry]:
     return read_entries(delta, ANY_ENTRY, 0).entries
 
 
-def keys_in(delta: Any) -> Collection[Any]:
-    """The keys of a delta in either form. Any other term has none."""
+def count_in(delta: Any) -> int:
+    """The number of keys of a delta in either form. Any other term has none."""
     if is_columns(delta):
-        return columns.keys_in(delta)
-    return delta.keys() if isinstance(delta, Mapping) else ()
+        return columns.count_in(delta)
+    return len(delta) if isinstance(delta, Mapping) else 0
 
 
 def _exceeded_limit(entry: Entry, rules: Rules, future: int) -> str | None:
@@ -308,7 +308,7 @@ def delta_slices(delta: Any, size: int | None = None) -> Iterator[Any] | None:
 
     Entries beyond ``MAX_ENTRIES`` are left out.
     """
-    count = len(keys_in(delta))
+    count = count_in(delta)
     if is_columns(delta):
         step = size or PART_ENTRIES
         if count <= step or not columns.are_whole(delta):
