@@ -102,3 +102,9 @@ def test_a_map_of_keys_that_a_dict_would_merge_keeps_them() -> None:
 def test_a_term_map_works_before_anything_has_imported_the_codec() -> None:
     code = "from barrel_p2p.term.maps import TermMap; assert TermMap([(1, 'a'), (True, 'b'), (1.0, 'c')])[True] == 'b'"
     subprocess.run([sys.executable, "-c", code], check=True, timeout=90)
+
+
+@pytest.mark.parametrize("bits", [0, 8, 31, 32, 63, 64])
+def test_a_number_has_the_same_bytes_alone_and_within_a_term(bits):
+    for number in (sign * (2**bits + step) for sign in (1, -1) for step in (-1, 0, 1)):
+        assert term_key(number) == (canonical((number,))[2:],)
