@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import dataclasses
+import sys
 from collections import deque
 from collections.abc import Iterator, Mapping, MutableMapping, MutableSequence, MutableSet
 from enum import Enum
 from functools import lru_cache
-from typing import Any, Final, cast
+from typing import Any, Final
 
 from msgspec import Struct
 
@@ -28,7 +29,7 @@ def has_objects(data: bytes) -> bool:
     return data.find(_STRUCT_BYTES) >= 0  # ``in`` takes twice as long.
 
 
-def require_frozen(outermost: type, data: bytes, codec: Codec) -> None:
+def require_frozen(outermost: Any, data: bytes, codec: Codec) -> None:
     """Raise TypeError for an object whose fields can be assigned, because such a change would reach no node.
 
     ``data`` is an encoded value of the class ``outermost``. The classes that it names decide most cases. Only the
@@ -36,7 +37,7 @@ def require_frozen(outermost: type, data: bytes, codec: Codec) -> None:
     """
     count = data.count(_STRUCT_BYTES)
     # An unregistered named tuple travels without its name, so the only object may be one of its items.
-    if not count or (count == 1 and _is_frozen_data(cast(Any, outermost)) and not issubclass(outermost, tuple)):
+    if not count or (count == 1 and _is_frozen_data(outermost) and not issubclass(outermost, tuple)):
         return
     if all(map(_names_frozen_class, data.split(_STRUCT_BYTES)[1:])):
         return
@@ -59,8 +60,8 @@ def _names_frozen_class(rest: bytes) -> bool:
     name = rest[2 : 2 + rest[1]].decode(errors="replace")
     if name in values.READERS:
         return True
-    kind = classes.find(name)
-    return _is_frozen_data(cast(Any, kind)) and kind not in classes.own_loads
+    kind: Any = classes.find(name)
+    return _is_frozen_data(kind) and kind not in classes.own_loads
 
 
 @lru_cache(1024)
@@ -109,6 +110,8 @@ def _not_frozen(kind: type) -> str:
 
 def unknown_fields_in(value: Any) -> tuple[str, ...]:
     """The fields in a decoded value that only other versions of its classes know, each as ``Class.field``."""
+    if not unknown_fields.exist() and "attr" not in sys.modules:
+        return ()
     return tuple({f"{type(each).__name__}.{name}" for each in _parts(value) for name in _unknown_fields_of(each)})
 
 

@@ -65,7 +65,8 @@ class Writer:
         return nullcontext() if self._file is None else self._file.batch()
 
     def put(self, key: Any, data: bytes) -> None:
-        self.commit(self._prepare(key, data, self.wall_ms()))
+        entry = self._prepare(key, data, self.wall_ms())
+        self._publish((entry,), (self._store(entry),))
 
     def put_all(self, pairs: Iterable[tuple[Any, bytes]]) -> None:
         """``put`` some keys at one time, and report them together. After an error, the earlier ones are set."""
@@ -103,17 +104,18 @@ class Writer:
     def _publish(self, entries: Sequence[Entry], changes: Sequence[Change]) -> None:
         self._flushing.record(entries)
         self._notify(changes)
-        may_leave = self._file is None or not self._file.is_in_batch
-        for entry in entries:
-            if self._unsent or not (may_leave and self._replica.joiner.join(entry)):
-                self._announce_soon(entry)
+        may_leave = not self._unsent and (self._file is None or not self._file.is_in_batch)
+        for joined, entry in enumerate(entries):
+            if not (may_leave and self._replica.joiner.join(entry)):
+                return self._announce_soon(entries[joined:])
 
-    def _announce_soon(self, entry: Entry) -> None:
-        """No delta that waits anyway has taken an entry. So it leaves at the end of the turn."""
+    def _announce_soon(self, entries: Sequence[Entry]) -> None:
+        """No delta that waits anyway has taken the entries. So they leave at the end of the turn."""
         if not self._unsent:
             self._replica.joiner.keep_place()
             self._context.call_soon(self.announce)
-        self._unsent[entry.index] = entry
+        for entry in entries:
+            self._unsent[entry.index] = entry
         if len(self._unsent) >= PART_ENTRIES:
             self.announce()
 

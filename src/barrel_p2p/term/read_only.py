@@ -219,7 +219,9 @@ SHARED: Final = _IMMUTABLE | _SHOWN_AS.keys()
 
 _SETS: Final[dict[type, type]] = {set: ReadOnlySet, VersionedSet: ReadOnlyVersionedSet}
 
-_CONTAINERS: Final = (list, tuple, dict, TermMap, frozenset, *_SETS)
+_CONTAINERS: Final = frozenset({list, tuple, dict, TermMap, frozenset, *_SETS})
+_WITH_PAIRS: Final = frozenset({dict, Counter, OrderedDict, defaultdict})
+_WITH_ITEMS: Final = frozenset({list, tuple, frozenset, deque, *_SETS})
 #: The containers that have a read-only form.
 PROTECTED: Final = frozenset({*_CONTAINERS, *_COLLECTIONS})
 
@@ -250,9 +252,9 @@ def can_be_shared(value: Any) -> bool:
     if kind in SHARED or isinstance(value, Enum):
         return True
     parts: Iterable[Any]
-    if kind in (dict, Counter, OrderedDict, defaultdict) and STRUCT not in value:
+    if kind in _WITH_PAIRS and STRUCT not in value:
         parts = chain(value, value.values())
-    elif kind in (list, tuple, frozenset, deque, *_SETS):
+    elif kind in _WITH_ITEMS:
         parts = value
     elif _is_frozen(kind) and not _may_cache(kind):
         declared = fields.of(value)
