@@ -29,8 +29,9 @@ LAYERS = [
     {"cluster"},
     {"pubsub"},
     {"groups", "pools"},
-    {"registry", "maps"},
-    {"global_names", "copies"},
+    {"global_names"},
+    {"registry", "maps"},  # The core begins here.
+    {"copies"},
     {"membership"},
     {"replication"},
     {"streams"},

@@ -13,10 +13,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from barrel_p2p.distribution.announcement import Feature
 from barrel_p2p.distribution.channel import Channel
+from barrel_p2p.distribution.connect.carrier import Carrier
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.membership.path_checks import PROBE_S
@@ -27,9 +28,6 @@ from barrel_p2p.support.clock import Timers
 from barrel_p2p.support.tasks import cancel_and_wait, start_task
 from barrel_p2p.term.node_name import host_of
 from barrel_p2p.term.types import Atom
-
-if TYPE_CHECKING:
-    from barrel_p2p.distribution.connect.carrier_quic import QuicCarrier
 
 log = logging.getLogger("barrel_p2p.membership")
 
@@ -46,7 +44,7 @@ class PortProbe(PeerListener, NodeService):
         fault: What the probe has found, until a node on another host dials this one after all.
     """
 
-    def __init__(self, context: ServiceContext, carrier: QuicCarrier, overlay: Overlay) -> None:
+    def __init__(self, context: ServiceContext, carrier: Carrier, overlay: Overlay) -> None:
         self.fault: str | None = None
         self._context = context
         self._carrier = carrier

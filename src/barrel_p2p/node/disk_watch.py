@@ -16,10 +16,10 @@ class DiskWatch(NodeService):
     The directory of a client isn't watched. It is temporary, so the system may clean it.
     """
 
-    def __init__(self, context: ServiceContext) -> None:
+    def __init__(self, context: ServiceContext, on_unready: Callable[[], None]) -> None:
         self._context = context
         self._loss: str | None = None
-        self.on_unready: list[Callable[[], None]] = []
+        self._on_unready = on_unready
 
     def start(self) -> None:
         if not self._context.is_client:
@@ -38,5 +38,4 @@ class DiskWatch(NodeService):
             self._context.runtime.may_be_ready.set()
             return
         log.error("%s confirms no more writes: %s", self._context.name, loss)
-        for watcher in self.on_unready:
-            watcher()
+        self._on_unready()
