@@ -11,6 +11,7 @@ from typing import Any, Final
 from benchmarks.messages.plan import ROWS, TITLES, Target
 from benchmarks.peers import plan as peers_plan
 from benchmarks.streams import plan as streams_plan
+from benchmarks.support import erlang_library
 from benchmarks.support.figures import markdown, named, show, spread
 from benchmarks.threads import plan as threads_plan
 from benchmarks.widths import report as widths
@@ -46,6 +47,7 @@ KEYS: Final = {"hot": "one key", "few": "200 keys", "new": "new keys"}
 TABLE_SYSTEMS: Final = {
     "ours": "barrel_p2p",
     "baseline": "the baseline",
+    **erlang_library.TITLES,
     "otp": "Mnesia and pg, unencrypted",
     "otp_delay": "Mnesia and pg, unencrypted and batched",
 }

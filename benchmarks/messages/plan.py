@@ -9,6 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final
 
+from benchmarks.support import erlang_library
+
 
 @dataclass(frozen=True, slots=True)
 class Row:
@@ -111,6 +113,7 @@ TITLES: Final = {
     "ours_typed": "barrel_p2p, typed calls",
     "ours_listen": "barrel_p2p with listen",
     "ours_tcp": "barrel_p2p over TCP",
+    **erlang_library.TITLES,
     "otp_tls": "OTP over TLS",
     "otp_tcp": "OTP over TCP",
     "otp_tcp_delay": "OTP over TCP, batched",

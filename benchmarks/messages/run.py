@@ -37,7 +37,7 @@ from benchmarks.messages.plan import (
     repeated,
 )
 from benchmarks.messages.report import Results, as_json, beside_published, matches
-from benchmarks.messages.systems import FAULTS, Session, System, builds, otp, ours, pubsub, rivals
+from benchmarks.messages.systems import FAULTS, Session, System, builds, library, otp, ours, pubsub, rivals
 from benchmarks.messages.systems.sessions import Sessions
 from benchmarks.support import event_loop
 from benchmarks.support.figures import named
@@ -161,7 +161,7 @@ def _loopback_systems() -> list[System]:
 def _host_systems(network: Network) -> list[System]:
     erlang = [otp.Otp("otp_tcp", tls=False, network=network), otp.Otp("otp_tls", tls=True, network=network)]
     erlang.append(otp.Otp("otp_tcp_delay", tls=False, network=network, batches=True))
-    return [ours.OursQuic(network), *erlang, *pubsub.systems(network)]
+    return [ours.OursQuic(network), *erlang, *library.systems(network), *pubsub.systems(network)]
 
 
 def _installed(candidates: list[System], works: list[str], wanted: str, results: Results) -> list[System]:

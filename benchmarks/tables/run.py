@@ -1,4 +1,4 @@
-"""Replicated maps, the registry and broadcasts on three hosts, beside Mnesia's dirty operations and OTP's ``pg``.
+"""Replicated maps, the registry and broadcasts on three hosts, beside Mnesia, OTP's ``pg`` and the Erlang library.
 
     python -m benchmarks tables [--count 20000] [--names 100000] [--rounds 5] [--baseline DIRECTORY] [--without-otp]
 
@@ -6,7 +6,8 @@ Keys are integers. Values have 64 bytes, or are frozen dataclasses with five fie
 A write counts when all three nodes have it, and its CPU time is that of all three. A read counts only the time of its
 node. Each round starts all systems afresh, and they take turns at each work.
 
-Only our nodes encrypt. Their persistent writes survive ``kill -9``, while Mnesia's dirty writes are logged later.
+Mnesia and ``pg`` don't encrypt, and Mnesia's dirty writes are logged later. Our persistent writes survive ``kill -9``.
+The Erlang library runs if ``ERL_LIBS`` has it. It gets a tenth of each work, and no late join.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from typing import Any, Final
 from benchmarks import page
 from benchmarks.messages.systems.otp import Otp
 from benchmarks.messages.systems.pubsub import resident_bytes
+from benchmarks.support import erlang_library
 from benchmarks.support.arguments import build_directory
 from benchmarks.support.child import Child
 from benchmarks.support.figures import summary
@@ -36,6 +38,7 @@ from benchmarks.tables.peer import READS
 TIMEOUT_S: Final = 300.0
 SETTLE_S: Final = 1.5  # until the new nodes have exchanged their tables
 LONE_WRITES: Final = 100  # the share of ``--count`` is one in so many
+LIBRARY_SHARE: Final = 10  # likewise
 
 Figures = dict[str, float]
 
@@ -154,7 +157,14 @@ WORKS: Final[tuple[Callable[[Trio, int], Figures], ...]] = (
     Trio.register,
     Trio.lookup,
 )
-ONLY_OURS: Final = (Trio.put_object, Trio.persistent_put_object, Trio.first_get, Trio.broadcast)
+WITH_OBJECTS: Final = (Trio.put_object, Trio.persistent_put_object, Trio.first_get)
+
+
+def _size_of(work: Callable[[Trio, int], Figures], system: str, size: int) -> int:
+    """0: the system doesn't do this work."""
+    if system in erlang_library.TITLES:
+        return 0 if work in WITH_OBJECTS else size if work is Trio.lone_put else size // LIBRARY_SHARE
+    return 0 if system.startswith("otp") and work in (*WITH_OBJECTS, Trio.broadcast) else size
 
 
 def _ask(nodes: Sequence[Child], command: str) -> None:
@@ -189,15 +199,16 @@ def one_round(
         for trio in trios.values():
             trio.join()
         time.sleep(SETTLE_S)
-        for trio in trios.values():
-            trio.put(size // 10)  # a warm-up
+        for system, trio in trios.items():
+            trio.put(_size_of(Trio.put, system, size) // 10)  # a warm-up
         for work in WORKS:
             for system, trio in trios.items():
-                if not system.startswith("otp") or work not in ONLY_OURS:
-                    yield work.__name__, system, work(trio, size)
+                if own_size := _size_of(work, system, size):
+                    yield work.__name__, system, work(trio, own_size)
     for system, start in starts.items():
-        with ExitStack() as stack:
-            yield "late_join", system, _start(stack, start, hosts).late_join(names)
+        if system not in erlang_library.TITLES:
+            with ExitStack() as stack:
+                yield "late_join", system, _start(stack, start, hosts).late_join(names)
 
 
 def main(size: int, names: int, rounds: int, baseline: Path | None, *, with_otp: bool = True) -> dict[str, Any]:
@@ -209,6 +220,10 @@ def main(size: int, names: int, rounds: int, baseline: Path | None, *, with_otp:
         starts["otp"] = systems.otp
         starts["otp_delay"] = partial(systems.otp, batches=True)
         versions |= Otp("otp", tls=False).versions()
+        for name, build in erlang_library.builds().items():
+            starts[name] = partial(systems.library, build)
+            versions |= erlang_library.version(name)
+        left_out |= {name: erlang_library.MISSING for name in erlang_library.TITLES if name not in starts}
     else:
         left_out["otp"] = why
     samples: dict[tuple[str, str, str], list[float]] = {}

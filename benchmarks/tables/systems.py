@@ -11,6 +11,7 @@ from typing import Final
 from benchmarks.messages.systems import epmd
 from benchmarks.messages.systems.otp import COOKIE, DELAY_SEND, Otp, newest
 from benchmarks.support.child import Child, python
+from benchmarks.support.erlang_library import Build
 from benchmarks.support.hosts import Host, free_tcp_ports
 
 SOURCE: Final = Path(__file__).with_name("tables_peer.erl")
@@ -47,6 +48,18 @@ def otp(stack: ExitStack, hosts: Sequence[Host], directory: Path, *, batches: bo
             *(DELAY_SEND if batches else ()), "-extra", names[0],
         ]  # fmt: skip
         nodes.append(_start(stack, name, command, {"ERL_EPMD_PORT": str(epmds[0].port)}))
+    return nodes
+
+
+def library(build: Build, stack: ExitStack, hosts: Sequence[Host], directory: Path) -> list[Child]:
+    subprocess.run([newest("erlc"), "-o", directory, SOURCE, SOURCE.with_name("library_peer.erl")], check=True)
+    names = [f"tables{number}@{host.address}" for number, host in enumerate(hosts)]
+    arguments = ["+sbwt", "none", "-s", "library_peer", "main", "-extra", names[0]]
+    nodes = []
+    for name, host in zip(names, hosts, strict=True):
+        nodes.append(build.start(newest("erl"), name, host, directory, arguments))
+        stack.callback(nodes[-1].stop)
+        nodes[-1].wait_ready()
     return nodes
 
 

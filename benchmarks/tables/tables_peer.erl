@@ -3,6 +3,7 @@
 %% peer.py explains the commands, and does the same works in the same way; change both or neither.
 -module(tables_peer).
 -export([main/0]).
+-export([serve/1, ping/2, median_delay/2, read/2, until/1, range/2, name/1]).  % for library_peer.erl
 
 -define(POLL_MS, 2).
 -define(PAUSE_MS, 5).
@@ -11,18 +12,21 @@
 main() ->
     {ok, _} = pg:start(pg),
     ok = mnesia:start(),
-    io:format("ready~n"),
-    loop().
+    serve(fun work/2).
 
-loop() ->
+serve(Work) ->
+    io:format("ready~n"),
+    loop(Work).
+
+loop(Work) ->
     case io:get_line("") of
         Line when Line == eof; Line == "stop\n" ->
             halt();
         Line ->
             [Command | Arguments] = string:lexemes(Line, " \n"),
-            Result = work(list_to_atom(Command), [list_to_integer(Word) || Word <- Arguments]),
+            Result = Work(list_to_atom(Command), [list_to_integer(Word) || Word <- Arguments]),
             io:format("result ~w~n", [if is_number(Result) -> Result; true -> 0 end]),
-            loop()
+            loop(Work)
     end.
 
 work(join, []) ->
@@ -49,16 +53,11 @@ work(get, [Count]) ->
     Table = get(table),
     read(fun(Key) -> [_] = mnesia:dirty_read(Table, Key) end, range(0, Count));
 work(ping, [Count]) ->
-    Ping = fun(Key) -> timer:sleep(?PAUSE_MS), mnesia:dirty_write({get(table), Key, os:system_time(nanosecond)}) end,
-    lists:foreach(Ping, range(0, Count));
+    ping(fun(Key, Now) -> mnesia:dirty_write({get(table), Key, Now}) end, Count);
 work(subscribe, []) ->
     {ok, _} = mnesia:subscribe({table, get(table), simple});
 work(listen, [Count]) ->
-    Delays = [
-        receive {mnesia_table_event, {write, {_, Key, Written}, _}} -> (os:system_time(nanosecond) - Written) / 1000 end
-     || Key <- range(0, Count)
-    ],
-    lists:nth(Count div 2 + 1, lists:sort(Delays));
+    median_delay(fun(Key) -> receive {mnesia_table_event, {write, {_, Key, Written}, _}} -> Written end end, Count);
 work(register, [First, Count]) ->
     Idle = fun() -> receive stop -> ok end end,
     lists:foreach(fun(Number) -> ok = pg:join(name(Number), spawn(Idle)) end, range(First, Count));
@@ -66,6 +65,13 @@ work(finds, [First, Count]) ->
     [until(fun() -> pg:get_members(name(Number)) /= [] end) || Number <- lists:seq(First + Count - 1, First, -100)];
 work(lookup, [First, Count]) ->
     read(fun pg:get_members/1, [name(Number) || Number <- range(First, Count)]).
+
+ping(Write, Count) ->
+    lists:foreach(fun(Key) -> timer:sleep(?PAUSE_MS), Write(Key, os:system_time(nanosecond)) end, range(0, Count)).
+
+median_delay(Await, Count) ->
+    Delays = [begin Written = Await(Key), (os:system_time(nanosecond) - Written) / 1000 end || Key <- range(0, Count)],
+    lists:nth(Count div 2 + 1, lists:sort(Delays)).
 
 read(Read, Keys) ->
     lists:foreach(fun(_) -> lists:foreach(Read, Keys) end, range(0, ?READS)).
