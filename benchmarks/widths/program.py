@@ -7,7 +7,7 @@ import inspect
 import sys
 
 from barrel_p2p.testing import LocalCluster
-from benchmarks.widths.groups import entities, interfaces, processes, services, waits  # noqa: F401
+from benchmarks.widths.groups import entities, interfaces, processes, services, values, waits  # noqa: F401
 from benchmarks.widths.timing import COOKIE, GROUPS, Group
 
 

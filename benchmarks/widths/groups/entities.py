@@ -62,7 +62,7 @@ async def states(n: int, cluster: LocalCluster) -> None:
         await node.wait_ready()
 
 
-@group(100, 3000, is_new=True)
+@group(100, 3000)
 async def external_ids(n: int, cluster: LocalCluster) -> None:
     def refill(number: int) -> object:
         return Cart.ref(1, request_id=f"order-{number}").refill()
@@ -111,7 +111,7 @@ async def _run_jobs(kind: type[Job], keys: range) -> None:
     await until(lambda: Job.finished >= goal)
 
 
-@group(100, 3000, is_new=True)
+@group(100, 3000)
 async def jobs(n: int, cluster: LocalCluster) -> None:
     for kind in (Cart, Job, ConcurrentJob, LimitedJob):
         cluster.nodes[0].entities.register(kind)

@@ -203,7 +203,7 @@ async def commands(n: int, cluster: LocalCluster) -> None:
     await _time_commands(node, "--help", "ping NODE", "call NODE m nothing", "doctor NODE", "top NODE --once")
 
 
-@group(1, admin_nodes=["*@*"], is_new=True)
+@group(1, admin_nodes=["*@*"])
 async def dashboard_command(n: int, cluster: LocalCluster) -> None:
     [node] = cluster.nodes
     bp.export_observer(node)
@@ -217,7 +217,7 @@ async def dashboard_command(n: int, cluster: LocalCluster) -> None:
     assert b"http://" in output, output.decode()
 
 
-@group(100, 2000, admin_nodes=["*@*"], is_new=True)
+@group(100, 2000, admin_nodes=["*@*"])
 async def commands_for_data(n: int, cluster: LocalCluster) -> None:
     [node] = cluster.nodes
     node.maps.open("m", persist=True).update(dict.fromkeys(range(n), 0))

@@ -98,7 +98,7 @@ async def leaders(n: int, cluster: LocalCluster) -> None:
     await each("an idle second with n leaders and a lease of 2 s", 4, lambda _: asyncio.sleep(1))
 
 
-@group(3, 10, nodes=0, is_new=True)
+@group(3, 10, nodes=0)
 async def pool_choices(n: int) -> None:
     async with LocalCluster(n + 1) as cluster:
         caller, *workers = cluster.nodes
@@ -214,7 +214,7 @@ async def map_defaults(n: int, cluster: LocalCluster) -> None:
     await each("`aopen` of a map with 2n keys", 1, lambda _: bob.maps.aopen("m"), clock="wall")
 
 
-@group(100, 10_000, nodes=2, is_new=True)
+@group(100, 10_000, nodes=2)
 async def expiring_keys(n: int, cluster: LocalCluster) -> None:
     plain, _ = [await node.maps.aopen("plain") for node in cluster.nodes]
     expiring, _ = [await node.maps.aopen("expiring", ttl_ms=3_600_000) for node in cluster.nodes]
@@ -232,14 +232,16 @@ class Route:
     weights: list[int]
 
 
-@group(1, 1000, nodes=2, is_new=True)
+@group(1, 1000, nodes=2)
 async def frozen_objects(n: int, cluster: LocalCluster) -> None:
     routes, _ = [await node.maps.aopen("routes") for node in cluster.nodes]
     fields = {"model": "small", "weights": list(range(n))}
     route = Route(**fields)
     repeat(write := "the write of a dict with n items", 200, lambda key: routes.__setitem__(key, fields))
+    repeat(first := "the first read of that dict", 200, lambda key: routes[key])
     repeat(read := "the read of that dict", 10_000, lambda number: routes[number % 200])
     repeat("the write of a frozen object", 200, lambda key: routes.__setitem__(200 + key, route), write)
+    repeat("the first read of a frozen object", 200, lambda key: routes[200 + key], first)
     repeat("the read of a frozen object", 10_000, lambda number: routes[200 + number % 200], read)
 
 

@@ -69,7 +69,7 @@ async def _start_and_stop(**options: Any) -> None:
         pass
 
 
-@group(1, nodes=0, is_new=True)
+@group(1, nodes=0)
 async def default_secret(n: int) -> None:
     await _start_and_stop(data_dir="first")  # It loads the modules, and makes the user's secret.
     secret = secrets.token_urlsafe()
@@ -78,7 +78,7 @@ async def default_secret(n: int) -> None:
     await each("the same without a secret", 10, lambda _: _start_and_stop(data_dir="default"), given)
 
 
-@group(1, nodes=0, is_new=True)
+@group(1, nodes=0)
 async def free_ports(n: int) -> None:
     """The called node is in no discovery directory of the client, as on another machine."""
     async with Node("seed@127.0.0.1", data_dir="seed") as seed:
