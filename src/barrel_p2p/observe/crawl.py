@@ -16,6 +16,7 @@ from typing import Any, Final, cast
 
 from msgspec import Struct, field
 
+from barrel_p2p.distribution.remote.exports import OBSERVER
 from barrel_p2p.errors import BarrelError, CallTimeout, NotConnected, RemoteError
 from barrel_p2p.node.node import Node
 from barrel_p2p.observe.findings import MAX_METERS, MAX_PROBLEMS, MAX_WHOLE_META
@@ -28,7 +29,6 @@ from barrel_p2p.observe.observer import (
     MAX_METADATA,
     MAX_PATH,
     MAX_PEERS,
-    MODULE,
     SNAPSHOT,
     Observer,
 )
@@ -71,7 +71,7 @@ class Source(Struct, frozen=True):
 
         async def ask(function: Atom, path: list[Atom]) -> Any:
             timeout = HOP_SECONDS * (len(path) + 2)
-            return await client.rpc(target, MODULE, function, [path] if path else [], timeout=timeout)
+            return await client.rpc(target, OBSERVER, function, [path] if path else [], timeout=timeout)
 
         return cls(target, ask, client.name)
 
