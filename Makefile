@@ -418,8 +418,8 @@ $(addprefix $(VENV)/.,docs embeddings mutate test wheel): $(VENV)/.%: $(VENV)/.c
 
 bench-rivals: erlang $(VENV)/.rivals
 	@.ci/newest install || echo "the rival is the Erlang of the PATH"
-	@(PATH="$$PATH:/usr/sbin"; command -v nats-server && command -v redis-server) >/dev/null || \
-	    ./.ci/install-debian "NATS and Redis" nats-server redis-server || echo "the benchmark goes on without them"
+	@(PATH="$$PATH:/usr/sbin"; command -v nats-server && command -v redis-server && command -v sshd) >/dev/null || \
+	    ./.ci/install-debian "NATS, Redis and OpenSSH" nats-server redis-server openssh-server || echo "the benchmark goes on without them"
 
 restate: $(VENV)/.rivals  # without the install scripts, which would send analytics
 	@npm install --prefix .cache/restate --silent --ignore-scripts --no-audit --no-fund @restatedev/restate-server@1.8.1 \
