@@ -36,6 +36,7 @@ async def offload(function: Callable[..., Result], /, *args: Any, node: HasRunti
         Exception: what the function raises. A note on it shows the traceback in the worker.
         WorkerDied: the worker died, for instance of too little memory.
         TypeError: the function, an argument or the result can't be pickled.
+        RuntimeError: this OS process may start no more threads.
     """
     if inspect.iscoroutinefunction(function) or not callable(function):
         raise TypeError(f"offload needs a plain function, not {function!r}")

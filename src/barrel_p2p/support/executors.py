@@ -4,6 +4,8 @@ asyncio's threads belong to the program, whose jobs may occupy them all for minu
 of our own help: it refuses work once the main thread has ended, which a node in another thread may outlive.
 
 All these threads are daemons, so that none keeps a program alive. The stop of a node awaits the work that must end.
+
+If the process may start no more threads, work runs in its caller's thread, so that a node can still save and stop.
 """
 
 from __future__ import annotations
@@ -13,14 +15,13 @@ import os
 import threading
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from concurrent.futures import Executor, Future
 from contextvars import copy_context
 from functools import cache, partial
 from typing import Any, Final, TypeVar
 
 from msgspec import Struct
 
-from barrel_p2p._native import has_gil
 from barrel_p2p.support.tasks import cleanup_scope
 from barrel_p2p.support.threads import make_way, start_without_context, threads_are_greenlets
 
@@ -42,6 +43,16 @@ class _Job(Struct):
                 del self  # The traceback has this frame. The cycle would keep the arguments until a collection.
 
 
+class _Thread(threading.Thread):
+    def __init__(self, work: Callable[[], None]) -> None:
+        super().__init__(target=work, name="barrel_p2p-io", daemon=True)
+
+
+def has_own_thread() -> bool:
+    """Whether the calling work may wait without blocking an event loop."""
+    return isinstance(threading.current_thread(), _Thread)
+
+
 def in_thread(work: Callable[..., Result], *args: Any) -> asyncio.Future[Result]:
     """Like ``asyncio.to_thread``, but the work never waits for other work. The caller bounds the number of threads."""
     call = partial(copy_context().run, work, *args)
@@ -55,7 +66,7 @@ async def in_own_thread(work: Callable[..., Result], *args: Any) -> Result:
     """
     job = _Job(Future(), partial(copy_context().run, work, *args))
     result: asyncio.Future[Result] = asyncio.wrap_future(job.future)
-    thread = threading.Thread(target=job.run, name="barrel_p2p-io", daemon=True)
+    thread = _Thread(job.run)
     try:
         start_without_context(thread)
     except RuntimeError:  # The process may start no more threads.
@@ -99,7 +110,7 @@ class _Threads(Executor):
     def submit(self, work: Callable[..., Result], /, *args: Any, **kwargs: Any) -> Future[Result]:
         job = _Job(Future(), partial(work, *args, **kwargs))
         if threads_are_greenlets():  # A spare would end unnoticed with the OS thread that has started it.
-            start_without_context(threading.Thread(target=job.run, name="barrel_p2p-io", daemon=True))
+            start_without_context(_Thread(job.run))
             return job.future
         with self._changed:
             self._queue.append(job)
@@ -114,7 +125,7 @@ class _Threads(Executor):
     def _start_thread(self) -> bool:
         """The thread already counts as free."""
         try:
-            start_without_context(threading.Thread(target=self._serve, name="barrel_p2p-io", daemon=True))
+            start_without_context(_Thread(self._serve))
         except RuntimeError:  # The process may start no more threads.
             with self._changed:
                 self._free -= 1
@@ -205,15 +216,3 @@ class OrderedExecutor(Executor):
                 job = self._queue.popleft()
             job.run()
             del job  # Its finalizers must not run under the lock.
-
-
-def executor_for_large_results(name: str, threads: int) -> Executor:
-    """An executor whose results are freed as soon as the program drops them.
-
-    Without the GIL, a dropped object is freed only when the thread that made it runs or has ended. An idle thread of a
-    ``ThreadPoolExecutor`` does neither. With the GIL it does no harm, and saves the start of a thread.
-    But the exit of the program waits for a function that it has begun, so use it only for short work.
-    """
-    if has_gil():
-        return ThreadPoolExecutor(threads, name)
-    return OrderedExecutor(name, threads)

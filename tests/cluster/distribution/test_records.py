@@ -8,7 +8,6 @@ from uuid import UUID
 import pytest
 
 from barrel_p2p import MessageTooLarge, offload, sendable
-from barrel_p2p._native import has_gil
 
 ORDERS = [{"id": UUID(int=n), "at": datetime.now(UTC), "price": decimal.Decimal(n), "note": None} for n in range(1000)]
 
@@ -49,5 +48,5 @@ async def test_threads_run_the_programs_code_with_the_variables_of_the_nodes_sta
         shop, web = await cluster.neighbours("shop", "web")
     shop.export(echo, module="app")
     arrived = await web.rpc(shop.name, "app", "echo", [[Probe(), [None] * 40_000]], timeout=30)
-    assert arrived[0] == ("barrel-decode_0" if has_gil() else "barrel_p2p-io", 78)
+    assert arrived[0] == ("barrel_p2p-io", 78)
     assert await offload(tuple, Probe(), node=web) == ("barrel_p2p-io", 78)

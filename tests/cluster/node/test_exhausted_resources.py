@@ -74,8 +74,8 @@ async def test_a_new_host_without_open_files_says_so_and_recovers(cluster, count
 
 
 WITHOUT_THREADS = """
-import asyncio, resource
-from barrel_p2p import BarrelError, Entity, Node, method
+import asyncio, resource, threading, time
+from barrel_p2p import BarrelError, Entity, Node, method, offload
 
 class Cart(Entity):
     kind = "cart"
@@ -92,7 +92,7 @@ async def print_error_without_threads(work):
     resource.setrlimit(resource.RLIMIT_NPROC, (0, hard))
     try:
         await work()
-    except BarrelError as error:
+    except (BarrelError, RuntimeError) as error:
         print(error)
     resource.setrlimit(resource.RLIMIT_NPROC, (soft, hard))
 
@@ -106,6 +106,11 @@ async def main():
     async with Node("alice@127.0.0.1", **options) as node:
         await print_error_without_threads(lambda: first_save(node))
         await Cart.ref("ann", node).put()
+        await offload(abs, 1, node=node)  # The next job needs only a thread, because this worker stays.
+        while threading.active_count() > 1:
+            await asyncio.sleep(0.01)
+        await print_error_without_threads(lambda: offload(time.sleep, 600, node=node))
+        assert await offload(abs, -1, node=node) == 1
 
 asyncio.run(main())
 """
@@ -119,9 +124,10 @@ def test_a_node_without_threads_says_so_and_recovers(tmp_path):
     environment = os.environ | {"BARREL_CLUSTER_SECRET": "s" * 32}  # The user's own would be in root's home.
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=60)
     assert done.returncode == 0, done.stderr
-    at_start, at_save = done.stdout.splitlines()
+    at_start, at_save, at_offload = done.stdout.splitlines()
     assert "may start no more threads" in at_start and "bind" not in at_start
     assert "may start no more threads" in at_save
+    assert "sleep has not run, because this process may start no more threads" in at_offload
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it reads /proc")

@@ -117,7 +117,7 @@ def test_a_heavy_message_that_nobody_keeps_is_freed_by_the_thread_and_leaves_the
     finally:
         gc.set_threshold(*thresholds)
         gc.callbacks.remove(collects)
-    assert set(freed) == {"barrel-decode_0" if has_gil() else "barrel_p2p-io"}
+    assert set(freed) == {"barrel_p2p-io"}
     # Without the GIL there are no generations, so each collection sees all old objects, such as ``many_lists``.
     if has_gil():
         assert max(young, default=0) < 100_000
@@ -232,7 +232,7 @@ def test_a_transport_can_be_closed_while_messages_are_waiting(
             assert delivered < 3
             await right.transport.close()
             assert (await dialer.end()).text == "the node stops"
-        await until(lambda: not any(thread.name.startswith("barrel-decode") for thread in threading.enumerate()))
+        await until(lambda: not right.transport.scheduler._thread._threads)
         await asyncio.sleep(0)  # for the last message of the thread
         await until(lambda: not right.transport.scheduler._queue)
         assert len(acceptor.received) == delivered, "nothing is delivered after the close"

@@ -19,6 +19,7 @@ from barrel_p2p import Atom, WorkerDied, exit, offload, spawn_monitor
 from barrel_p2p.process import workers
 from barrel_p2p.process.api import receive
 from barrel_p2p.process.runtime import Runtime
+from barrel_p2p.support.executors import in_thread
 from harness.process import jobs
 from harness.waiting import block_until, until
 
@@ -54,8 +55,8 @@ async def test_a_job_that_is_cancelled_just_after_its_answer_spares_the_next_job
 
     monkeypatch.setattr(workers._Worker, "ask", ask_and_cancel)
     try:
-        assert await asyncio.to_thread(late.run) == 1
-        assert await asyncio.to_thread(workers.Job(pool, abs, (-2,)).run) == 2
+        assert await in_thread(late.run) == 1
+        assert await in_thread(workers.Job(pool, abs, (-2,)).run) == 2
     finally:
         pool.stop()
 
@@ -70,7 +71,7 @@ async def test_a_job_starts_a_worker_if_another_thread_takes_the_last_idle_one()
     pool = workers.Workers(2)
     pool.idle = Contended([None])
     try:
-        assert await asyncio.to_thread(workers.Job(pool, abs, (-1,)).run) == 1
+        assert await in_thread(workers.Job(pool, abs, (-1,)).run) == 1
     finally:
         pool.stop()
 
@@ -324,6 +325,35 @@ def test_neither_a_job_nor_a_disk_keeps_a_program_alive_whose_node_runs_in_a_dae
     (tmp_path / "program.py").write_text(IN_A_DAEMON)
     subprocess.run([sys.executable, "program.py"], cwd=tmp_path, env=ENVIRON, timeout=60, check=True)
     block_until(lambda: not is_alive(int((tmp_path / "pid").read_text())))
+
+
+DECODES_IN_A_DAEMON = """
+import asyncio, threading, time
+from barrel_p2p import Node, sendable
+
+has_begun = threading.Event()
+
+def load_for_ever(_):
+    has_begun.set()
+    time.sleep(600)
+
+@sendable("Offload.Slow", dump=lambda _: {}, load=load_for_ever)
+class Slow:
+    pass
+
+async def serve():
+    options = {"cookie": "secret", "discovery_dir": None, "listen_port": 0}
+    async with Node("a@127.0.0.1", data_dir="a", **options) as a, Node("b@127.0.0.1", data_dir="b", **options) as b:
+        await a.connect(b.name, b.listen_address)
+        await a.rpc(b.name, "app", "take", [Slow(), [None] * 40_000], timeout=600)
+
+threading.Thread(target=asyncio.run, args=(serve(),), daemon=True).start()
+assert has_begun.wait(50)
+"""
+
+
+def test_nor_does_the_decoding_of_a_heavy_message(tmp_path: Path) -> None:
+    subprocess.run([sys.executable, "-c", DECODES_IN_A_DAEMON], cwd=tmp_path, env=ENVIRON, timeout=60, check=True)
 
 
 SIGTERM = """
