@@ -3,7 +3,8 @@
 Such an instance answers at once, so it always has the fewest open calls. But a refusal is mostly the caller's mistake,
 and those come in bursts too, as when one tenant reaches its limit. So only a long row of refusals has an effect:
 
-- Each further refusal counts as a failure, which evens out the ranks.
+- Each further refusal counts as a failure, which evens out the ranks. The first one evens them out at once, also after
+  each forgiveness. It adds no more than that, or good calls would queue behind a busy instance after a burst.
 - That would end a preference for seconds. So a preferred instance *rests* instead: it sits out one call, and twice as
   many after each further refusal. If instances that aren't preferred refuse most of those calls too, the calls are at
   fault, and the row begins again.
@@ -72,8 +73,10 @@ class Refusals:
             return
         if is_preferred:
             self._rest(instance, number)
-        else:
+        elif instance.failures:
             self._picker.count_failure(instance)
+        else:
+            self._picker.count_failure(instance, weight=1 + self._lead(instance, labels))
 
     def answered(self, instance: Instance) -> None:
         """An instance that has refused its last call has answered one.
@@ -106,6 +109,12 @@ class Refusals:
             instance.refusals = 0
             instance.open_before_row = open_calls
         instance.refusals += 1
+
+    def _lead(self, instance: Instance, labels: Labels | None) -> int:
+        """How many calls in a row an instance would get before any healthy rival."""
+        rivals = self._picker.instances.values() if labels is None else self._picker.having(labels.where)
+        next_rank = min((each.rank for each in rivals if each.is_healthy and each is not instance), default=0)
+        return max(0, next_rank - instance.rank)
 
     def _count_elsewhere(self, labels: Labels, number: int) -> None:
         for instance, rests in list(self.rests.items()):

@@ -69,6 +69,16 @@ async def test_a_worker_that_refuses_all_gets_few_calls_until_it_recovers(world,
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("work_s", "earlier_calls"), [(2, 0), (4, 400)], ids=["from the start", "under load"])
+@story
+async def test_long_calls_give_a_worker_that_refuses_all_no_larger_share(world, work_s, earlier_calls):
+    caller, workers, sick = await labelled_fleet(world, *[NEAR] * 4, server=Desk)
+    sick.append(workers[0].name)
+    nodes, _ = await load(caller, Desk.at(POOL).ask, [(False, work_s)] * (earlier_calls + CALLS))
+    assert nodes[earlier_calls:].count(workers[0].name) <= 0.1 * CALLS
+
+
+@pytest.mark.slow
 @story
 async def test_calls_leave_a_zone_whose_workers_all_refuse(world):
     caller, workers, sick = await labelled_fleet(world, NEAR, NEAR, FAR, FAR, server=Desk)
