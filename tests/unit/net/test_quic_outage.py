@@ -13,6 +13,7 @@ pytestmark = pytest.mark.slow
 
 
 OUTAGE = 4.0  # seconds; quinn's own probes are then more than that apart
+FREEZE = 2.5  # seconds
 
 
 class BreakingPath(asyncio.DatagramProtocol):
@@ -65,3 +66,38 @@ async def test_messages_flow_soon_after_an_outage(both_ways: bool) -> None:
         assert clock.seconds < 3
         assert [message[0] for _, message in acceptor.received] == list(range(count))
         assert path.dropped < 100, "the probes are single packets"
+
+
+class FreezingPath(BreakingPath):
+    """Holds the dialer's datagrams, as the socket of a frozen acceptor does, from the one with the number ``first``."""
+
+    def __init__(self, target: tuple[str, int], first: int) -> None:
+        super().__init__(target, both_ways=False)
+        self._before_freeze = first
+        self._held: list[tuple[bytes, tuple[str, int]]] | None = []
+
+    def datagram_received(self, data: bytes, sender: tuple[str, int]) -> None:
+        if sender == self._target or self._held is None:
+            super().datagram_received(data, sender)
+        elif self._before_freeze:
+            self._before_freeze -= 1
+            super().datagram_received(data, sender)
+        else:
+            self._held.append((data, sender))
+
+    def thaw(self) -> None:
+        held, self._held = self._held, None
+        for datagram in held:
+            self.datagram_received(*datagram)
+
+
+@pytest.mark.parametrize("first", [0, 1, 2])
+async def test_a_freeze_during_the_handshake_is_no_measure_of_the_path(first: int) -> None:
+    """A packet that is lost next would be retransmitted only after three times the freeze."""
+    async with sites() as (left, right):
+        path = FreezingPath(right.address, first)
+        asyncio.get_running_loop().call_later(FREEZE, path.thaw)
+        dialer = await left.dial(await path.open())
+        acceptor = await right.accepted.get()
+        path.transport.close()
+        assert max(end.connection.stats()["rtt_us"] for end in (dialer, acceptor)) <= 1_000_000

@@ -7,6 +7,7 @@
 //!
 //! The first acknowledgement after an outage may be that of a packet from before it. quinn then takes the outage for
 //! the round trip, and delays its probes and paces its packets accordingly. So we discard that measurement.
+//! A handshake that spans a freeze of the peer has the same effect, and a retransmission would come after its deadline.
 
 use super::{Connection, Phase};
 use crate::quic::congestion::Observed;
@@ -69,6 +70,15 @@ impl Connection {
             FORGET_PATH.. => Observed::look(self.quic.congestion_state()).acknowledgements,
             _ => answered,
         };
+    }
+
+    /// Discards a long round trip that the handshake has measured. If the path is really that slow, the handshake repeats
+    /// some packets needlessly, and the first measurement after it counts.
+    pub fn discard_freeze(&mut self, now: Instant) {
+        let is_early = matches!(self.phase, Phase::Handshaking | Phase::Unauthenticated);
+        if is_early && self.quic.rtt() > INTERVAL {
+            self.quic.path_changed(now);
+        }
     }
 
     /// quinn's next datagrams, at most `segments`, or the probe if that is due.
