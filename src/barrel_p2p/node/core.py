@@ -129,7 +129,7 @@ async def assemble(
     add(Registry(kernel, registry))
     add(FirstCopy(kernel, overlay, replication, membership, joining, early, [registry.replicated]))
     add(Withdrawal(kernel, [registry]))
-    add(Readings(kernel, overlay, gossip, replication, services.refused))
+    add(Readings(kernel, membership, overlay, gossip, replication, services.refused))
     add(KeyAdmin(kernel))
     losses = add(Losses(kernel, membership, registry))
     add(AppFailures(kernel, overlay, membership, losses.app_failed))

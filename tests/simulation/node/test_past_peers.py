@@ -46,3 +46,13 @@ async def test_a_lost_client_costs_no_look_at_the_lost_members(world):
     lose(*members)
     assert work_of(lambda: lose(clients[-1])).calls == among_clients
     assert [name for name in clients + members if "gone" not in connections.away(name)] == clients[:2]
+
+
+@story
+async def test_a_failure_is_forgotten_unless_it_repeats(world, monkeypatch):
+    monkeypatch.setattr("barrel_p2p.distribution.connect.connections.AWAY_S", 10)
+    connections = kernel_of((await world.start("shop")).node).connections
+    for name in ("dialled", "past", "dialled", "new"):
+        connections._record_away(Atom(f"{name}@h"), "it is gone")
+        await asyncio.sleep(6)
+    assert ["gone" in connections.away(Atom(f"{name}@h")) for name in ("past", "dialled", "new")] == [False, True, True]

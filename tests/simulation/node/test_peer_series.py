@@ -8,6 +8,7 @@ from barrel_p2p.node import readings
 from barrel_p2p.testing.world import World
 from harness.internals import kernel_of
 from harness.samples import seeds
+from harness.stories import story
 
 
 def series_by_peer(node):
@@ -21,7 +22,7 @@ def test_no_count_is_reported_twice_and_no_client_has_a_series(seed, monkeypatch
     monkeypatch.setattr(readings, "MAX_PEERS", 2)
     monkeypatch.setattr(readings, "MAX_NAMED", 4)
 
-    async def story(world):
+    async def come_and_go(world):
         shop = await world.start("shop")
         peers = [await world.start(f"pod-{number}") for number in range(5)] + [await world.client() for _ in range(2)]
         channels, last, increase = set(), {}, 0
@@ -47,4 +48,25 @@ def test_no_count_is_reported_twice_and_no_client_has_a_series(seed, monkeypatch
             await shop.run(scrape)
         assert increase
 
-    World(seed).play(story)
+    World(seed).play(come_and_go)
+
+
+@pytest.mark.slow
+@story
+async def test_the_series_of_a_past_member_end_and_those_of_an_unconnected_one_stay(world, monkeypatch):
+    monkeypatch.setattr(readings, "LOST_S", 5)
+    shop, stopped, *others = await world.cluster(9)
+
+    async def has_series(peer, after_s):
+        await asyncio.sleep(after_s)
+        return (peer.name, "sent") in await shop.run(series_by_peer, shop.node)
+
+    assert await shop.run(shop.node.ping, stopped.name)
+    await stopped.stop()
+    assert await has_series(stopped, after_s=4) and not await has_series(stopped, after_s=2)
+    assert not [values for values in await shop.run(series_by_peer, shop.node) if stopped.name in values]
+
+    alive = next(host for host in others if host.name not in shop.node.active_view())
+    assert await shop.run(shop.node.ping, alive.name)
+    await shop.run(shop.node.disconnect, alive.name)
+    assert await has_series(alive, after_s=6)
