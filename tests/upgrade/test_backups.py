@@ -13,7 +13,6 @@ NAMES = [OLD, NEW] = ["old@127.0.0.1", "new@127.0.0.1"]
 KEYS = 300  # more than a page
 
 
-@pytest.mark.costly
 def test_backups_during_a_rolling_upgrade(last_release, tmp_path):
     peers = addresses(NAMES)
 

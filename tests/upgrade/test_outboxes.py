@@ -28,7 +28,6 @@ def start(tmp_path):
         yield start
 
 
-@pytest.mark.costly
 def test_outboxes_finish_once_and_release_their_replies(start, last_release, tmp_path):
     hosts = {name: start(last_release, name) for name in NAMES}
 

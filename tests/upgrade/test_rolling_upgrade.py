@@ -193,10 +193,28 @@ class Cluster:
         return {part: view[part] for part in ("places", "catalogue")}
 
 
+@pytest.mark.timeout(900)
+def test_three_nodes_are_upgraded_one_by_one_under_load(last_release, tmp_path):
+    restarts = [(LISBON, TODAY, 0), (BERLIN, TODAY, LEASE_AND_MORE), (OSAKA, TODAY, 0)]
+    restart_under_load(restarts, "barrel_p2p", last_release, tmp_path)
+
+
 @pytest.mark.costly
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("carrier", ["barrel_p2p", "inet_tcp"])
 def test_three_nodes_are_upgraded_one_by_one_under_load_and_go_back(carrier, last_release, tmp_path):
+    restarts = [
+        (LISBON, TODAY, LEASE_AND_MORE),
+        (BERLIN, TODAY, LEASE_AND_MORE),
+        (OSAKA, last_release, LEASE_AND_MORE),  # an old node can restart in the middle, and joins new ones then
+        (OSAKA, TODAY, 0),
+        *((name, last_release, 0) for name in (OSAKA, BERLIN, LISBON)),
+    ]
+    restart_under_load(restarts, carrier, last_release, tmp_path)
+
+
+def restart_under_load(restarts, carrier, last_release, tmp_path):
+    """Each restart has a node, its new release, and the seconds for which the cluster then works."""
     with ExitStack() as stack:
         cluster = Cluster(tmp_path, carrier, stack)
         cluster.put_to_work(*[cluster.start(last_release, name) for name in NAMES])
@@ -204,13 +222,7 @@ def test_three_nodes_are_upgraded_one_by_one_under_load_and_go_back(carrier, las
         cluster.start_client(TODAY)
         at_first = cluster.run(0)
 
-        for name, release, seconds in [
-            (LISBON, TODAY, LEASE_AND_MORE),
-            (BERLIN, TODAY, LEASE_AND_MORE),
-            (OSAKA, last_release, LEASE_AND_MORE),  # an old node can restart in the middle, and joins new ones then
-            (OSAKA, TODAY, 0),
-            *((name, last_release, 0) for name in (OSAKA, BERLIN, LISBON)),
-        ]:
+        for name, release, seconds in restarts:
             cluster.restart(name, release)
             assert cluster.run(seconds) == at_first
             if (name, release) == (BERLIN, TODAY):

@@ -45,7 +45,6 @@ async def test_exactly_the_silent_devices_raise_their_alarm(world, capsys):
     assert sorted(capsys.readouterr().out.splitlines()) == [f"device-{n} is offline" for n in range(0, 100, 10)]
 
 
-@pytest.mark.costly
 @pytest.mark.slow
 @story
 async def test_money_and_stock_stay_exact_through_kills_of_each_host(world):

@@ -106,8 +106,7 @@ async def keys_after_history(world, ttls=(None,)):
     return history, set(copy_of(history.hosts[0]))
 
 
-@pytest.mark.costly
-@pytest.mark.parametrize("seed", seeds(4, for_release=200))
+@pytest.mark.parametrize("seed", seeds(1, first=1, for_release=200))  # Odd seeds also have expiring keys.
 def test_no_key_returns_or_is_lost_within_a_day(seed):
     ttls = (None, 2000 * DAY_S, 7000 * DAY_S) if seed % 2 else (None,)
     history, keys = World(seed).play(lambda world: keys_after_history(world, ttls))

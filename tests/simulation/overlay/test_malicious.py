@@ -32,7 +32,6 @@ def minutes(number: int, *, per_minute: float = 600.0) -> Scenario:
     )
 
 
-@pytest.mark.costly
 @pytest.mark.slow
 def test_a_malicious_member_harms_nobody() -> None:
     """The checkers run all the time. A broken promise fails the test. ``make sim-long`` simulates a day."""

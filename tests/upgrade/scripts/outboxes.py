@@ -9,7 +9,7 @@ from commands import PATIENCE, obey, reminders_of, settings, until
 
 import barrel_p2p
 from barrel_p2p import Entity, Refused, idempotency_key, method
-from barrel_p2p.entities.admin.wire import Read
+from barrel_p2p.entities.admin.wire import Scan
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.record import decode
 
@@ -81,8 +81,12 @@ class Bank:
         return not any([await reminders_of(self.node, "transfer", (batch, payer)) for payer in ACCOUNTS])
 
     async def count_held(self):
-        ask = self.node.entities._admin.ask
-        records = [decode((await ask("account", None, Read(Key(key).row(), True))).state) for key in ACCOUNTS]
+        entries, cursor = {}, None
+        while cursor != 0:
+            page = await self.node.entities._admin.ask("account", self.node.name, Scan(cursor or 0, True))
+            entries.update(page.entries)
+            cursor = page.cursor
+        records = [decode(entries[Key(key).row()]) for key in ACCOUNTS]
         return sum(reply.pinned_s >= 86_400 for record in records for reply in record.replies.values())
 
 
