@@ -22,6 +22,8 @@ PYTEST_UPGRADE       := $(PYTEST) -m upgrade
 COLLECT              := --collect-only -q > $(VENV)/collect.log 2>&1 || { grep -v '^tests/.*: [0-9]*$$' $(VENV)/collect.log; exit 1; }
 logged                = > $(1) 2>&1 || { cat $(1); exit 1; }
 CASES_OPTION         := $(if $(filter fewer,$(CASES)),--fewer-cases)
+on_pythons            = for python in python3.12 python3.13; do for tests in "slow_path$(if $(CASES_OPTION), and not slow)" free_threaded; do \
+                            .ci/newest $$python -m "$$tests" $(1) || exit; done; done
 workers               = -n $(or $(WORKERS),$(1)) --dist worksteal
 
 .DEFAULT_GOAL := help
@@ -94,6 +96,9 @@ test-threads: free-threaded  ## clippy and the tests of threads, on Python 3.14t
 	.ci/newest cargo clippy --profile quick -- -D warnings
 	$(PYTEST_FREE_THREADED) -m free_threaded $(call workers,2)
 
+test-pythons: setup programs newest  ## The tests of processes, calls and threads on Python 3.12 and 3.13, whose asyncio differs inside (needs micromamba)
+	$(call on_pythons,$(CASES_OPTION) $(call workers,2))
+
 test-free-threaded: test-threads  ## `make test-threads`, and then the quick tests on that Python, except simulations and properties without threads
 	$(PYTEST_FREE_THREADED) -m "not slow" $(call workers,4)
 
@@ -131,6 +136,7 @@ collect: setup $(VENV)/.quick  ## Load each stage of .ci/run in its own environm
 	@.ci/newest install
 	@$(PYTEST_NEWEST_ERLANG) $(COLLECT)
 	@$(PYTEST_NEWEST_PYTHON) $(COLLECT)
+	@$(call on_pythons,$(COLLECT))
 	@.ci/newest build quick
 	@$(PYTEST_FREE_THREADED) -m free_threaded $(COLLECT)
 
