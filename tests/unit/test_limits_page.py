@@ -33,7 +33,7 @@ from barrel_p2p.pubsub import exported, subscribers
 from barrel_p2p.replication import hlc, map_state, ormap
 from barrel_p2p.servers import method_calls, streamed
 from barrel_p2p.storage.contract import MAX_STATE
-from barrel_p2p.storage.embedded import file as state_file
+from barrel_p2p.storage.embedded import sqlite_file
 from barrel_p2p.storage.embedded import wire as store_wire
 from barrel_p2p.support import log_limit
 from barrel_p2p.term import values
@@ -78,7 +78,7 @@ LIMITS = {
     "held-replies": [replies.MAX_HELD],
     "reminder-functions": [runs.MAX_RUNNING],
     "entity": [in_bytes(entity_keys.MAX_KEY), in_bytes(MAX_STATE)],
-    "kind": [entity_wire.MAX_HOSTS, in_bytes(state_file.MAX_BYTES)],
+    "kind": [entity_wire.MAX_HOSTS, in_bytes(sqlite_file.MAX_BYTES)],
     "leases": [lease_table.MAX_NODES],
     "probes": [of_rust("py/term/crowding.rs", "MAX_STEPS")],
     "remote-spawns": [guests.MAX_GUESTS],

@@ -43,7 +43,7 @@ async def test_a_batch_of_saves_wakes_the_loop_once_and_needs_no_thread_of_pytho
     monkeypatch.setattr(LocalWorker, "run", lambda *given: functions.append(given[1]) or run(*given))
     assert await add_to_all() == [3] * 50
     assert 1 <= len(scripts) <= 5  # one, unless a pause of the machine splits the calls
-    assert not [function for function in functions if "StateFile" in function.__qualname__]
+    assert not [function for function in functions if "SqliteFile" in function.__qualname__]
 
 
 @pytest.fixture

@@ -359,10 +359,10 @@ async def test_a_repair_that_outlasts_a_step_brings_no_row_of_a_lost_partition_b
     kept = await rows_on(first)
     assert len(kept) < len(held_before)
     file = driver_of(first).file
-    file.damaged |= held_before  # as if the damage had been found just before the step
-    file.to_restore |= held_before
-    await first.run(file.found_damage)
-    await world.until(lambda: not file.damaged)
+    file.damage.keys |= held_before  # as if the damage had been found just before the step
+    file.damage.to_restore |= held_before
+    await first.run(file.damage.found)
+    await world.until(lambda: not file.damage.keys)
     assert await rows_on(first) == kept
 
 

@@ -11,7 +11,7 @@ from barrel_p2p import Node
 from barrel_p2p.disk.database import Database
 from barrel_p2p.entities.keys import Key, owners_of, preference_list
 from barrel_p2p.storage.contract import PARTS
-from barrel_p2p.storage.embedded import file as file_module
+from barrel_p2p.storage.embedded import sqlite_file
 from barrel_p2p.storage.embedded.file import StateFile
 from barrel_p2p.storage.embedded.orders import Compare, Merge
 from barrel_p2p.storage.embedded.versions import NO_VERSION, version
@@ -108,7 +108,7 @@ async def test_a_damaged_state_and_a_full_disk_are_reported(cluster: Cluster, mo
         assert (await merge(file, key, first, b"state")).grants
     with closing(Database(cluster.directory / "alice" / "kind.db")) as database:
         database.execute("UPDATE states SET data = data || x'00'")
-    monkeypatch.setattr(file_module, "MAX_BYTES", 1 << 18)
+    monkeypatch.setattr(sqlite_file, "MAX_BYTES", 1 << 18)
     async with opened(alice) as file:
         assert await file.perform(Get(key)) is DAMAGED_COPY
         assert "full" in str((await merge(file, key, version(1, 1, ALICE), bytes(1 << 20))).failure)

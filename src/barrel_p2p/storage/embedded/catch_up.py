@@ -73,7 +73,7 @@ class _Transfer:
 
     async def restore_damaged(self, stalled: Callable[[str], None]) -> None:
         """The change waits for this, because the only whole copy may be on a host that is about to leave."""
-        self._damaged.extendleft(_Damage(key) for key in sorted(self._driver.file.damaged))
+        self._damaged.extendleft(_Damage(key) for key in sorted(self._driver.file.damage.keys))
         while self._damaged:
             damage = self._damaged[0]
             try:

@@ -56,7 +56,7 @@ async def restore(driver: RosterDriver, roster: Roster, key: bytes, doubt: Row |
     group = roster.present.groups()[key[0]]
     found = await _copies(driver, group, key)
     if _has_dropped(driver, key[0]):  # The damage has gone with the row, and a new copy would stay.
-        driver.file.damaged.discard(key)
+        driver.file.damage.keys.discard(key)
         return
     whole = {voter_id: row for voter_id, row in found.items() if row.key == key and _is_whole(row)}
     has_outsiders = not roster.present.voter_ids().issuperset(roster.donors)

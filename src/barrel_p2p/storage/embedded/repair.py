@@ -38,7 +38,7 @@ class Repair:
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._is_closed = False
         self._has_caught_up = False
-        driver.file.found_damage = self.follow
+        driver.file.damage.found = self.follow
 
     def is_current(self) -> bool:
         """Whether this host has compared itself with the replicas that answer, at some time since its start."""
@@ -75,7 +75,7 @@ class Repair:
             self._ensure("catch up", self._catch_up)
         if self._failed:
             self._ensure("retry", self._retry)
-        if file.to_restore:
+        if file.damage.to_restore:
             self._ensure("restore", self._restore)
 
     def _ensure(self, name: str, work: Callable[[], Coroutine[object, None, None]]) -> None:
@@ -114,7 +114,7 @@ class Repair:
             self._retry_s = RETRY.first
         if not driver.awaited_hosts() and not driver.file.unavailable_reason:
             self._has_caught_up = True
-        driver.file.to_restore |= driver.file.damaged
+        driver.file.damage.to_restore |= driver.file.damage.keys
         self.follow()
         self._changed()
 
@@ -138,9 +138,9 @@ class Repair:
 
     async def _restore(self) -> None:
         file = self._driver.file
-        while file.to_restore and (roster := self._driver.machine.roster) is not None:
-            keys = sorted(file.to_restore)[:AT_ONCE]
-            file.to_restore.difference_update(keys)
+        while file.damage.to_restore and (roster := self._driver.machine.roster) is not None:
+            keys = sorted(file.damage.to_restore)[:AT_ONCE]
+            file.damage.to_restore.difference_update(keys)
             restores = [restore(self._driver, roster, key) for key in keys]
             results = await asyncio.gather(*restores, return_exceptions=True)
             for result in results:
@@ -159,5 +159,5 @@ class Repair:
                 with suppress(Interrupted):
                     await scrub(driver, bytes(range(PARTS)), pause_s=PAUSE_S)
             passes += 1
-            driver.file.to_restore |= driver.file.damaged
+            driver.file.damage.to_restore |= driver.file.damage.keys
             self.follow()

@@ -49,7 +49,7 @@ class EmbeddedStore(PeerListener, NodeService):
         membership.watch(OnLease(self._lease_changed))
         context.telemetry.observe(VOTERS, self._count_voters)
         context.telemetry.observe(LAGGING_REPLICAS, lambda: self._counts(lambda kind: kind.repair.count_lagging()))
-        context.telemetry.observe(DAMAGED_ROWS, lambda: self._counts(lambda kind: len(kind.driver.file.damaged)))
+        context.telemetry.observe(DAMAGED_ROWS, lambda: self._counts(lambda kind: len(kind.driver.file.damage.keys)))
 
     def open(
         self,
