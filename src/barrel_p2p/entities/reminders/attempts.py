@@ -74,3 +74,25 @@ class Attempts:
         if not self._unstored:
             return reminder.failures
         return max(reminder.failures, self._unstored.get((key.id, reminder.id(name)), 0))
+
+
+class Pauses(dict[ReminderId, tuple[float, int]]):
+    """The reminders of one record whose calls have failed. Each has its own backoff in seconds, and its end in ms."""
+
+    def due_ms(self, name: str, reminder: Reminder) -> int:
+        if not self or reminder.id(name) not in self:
+            return reminder.due_ms
+        _, until_ms = self[reminder.id(name)]
+        return max(reminder.due_ms, until_ms)
+
+    def prolong(self, id_: ReminderId, context: ServiceContext) -> int:
+        """Return the end of the new pause."""
+        earlier_s, _ = self.get(id_, (0.0, 0))
+        backoff_s = RETRY.after(earlier_s)
+        until_ms = retry_ms(context, backoff_s)
+        self[id_] = backoff_s, until_ms
+        return until_ms
+
+    def keep_only(self, record: Record) -> None:
+        for id_ in self.keys() - {reminder.id(name) for name, reminder in record.reminders.items()}:
+            del self[id_]
