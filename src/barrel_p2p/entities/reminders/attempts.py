@@ -94,5 +94,6 @@ class Pauses(dict[ReminderId, tuple[float, int]]):
         return until_ms
 
     def keep_only(self, record: Record) -> None:
-        for id_ in self.keys() - {reminder.id(name) for name, reminder in record.reminders.items()}:
-            del self[id_]
+        for id_ in list(self):
+            if id_.name not in record.reminders or record.reminders[id_.name].id(id_.name) != id_:
+                del self[id_]
