@@ -22,7 +22,7 @@ from barrel_p2p import (
     method,
     sendable,
 )
-from barrel_p2p.entities.atomic import caller, replies
+from barrel_p2p.entities.atomic import caller, replies, wire
 from barrel_p2p.entities.atomic.arguments import normal_digest
 from barrel_p2p.entities.keys import Key
 from barrel_p2p.entities.record.record import HOLD_S, decode
@@ -249,6 +249,27 @@ async def test_a_late_call_of_a_replaced_process_has_no_effect(world, monkeypatc
     *_, count = [await host.run(tea(number).add, 10) for number in range(3)]
     await asyncio.gather(host.run(send, *delayed[0]), return_exceptions=True)
     assert await host.run(tea().add, 0) == count == 30 + max(amount, 0)
+
+
+@pytest.mark.slow
+@story
+async def test_a_caller_knows_the_refusals_of_a_host_by_their_codes(world, monkeypatch):
+    monkeypatch.setattr(wire, "_code_in_0_14", lambda _: None)
+    host = await shop(world)
+    client = await world.client(contact_nodes=[host.name], max_message=1 << 18)
+    await client.run(tea("once").add, 1)
+    for member in host, client:
+        with pytest.raises(Refused) as raised:
+            await member.run(tea("once").add, 2)
+        assert (type(raised.value), raised.value.reason) == (Refused, "request_id_reused")
+    with pytest.raises(CallError, match="the reply was not sent") as raised:
+        await client.run(tea(timeout=60).add, 1, padding=600_000)
+    assert type(raised.value) is CallError
+    client.kill()
+    client = await world.client(contact_nodes=[host.name])
+    for member in host, client:
+        with pytest.raises(Overloaded, match="has no room for another reply"):
+            await member.run(tea().add, 1)
 
 
 @pytest.mark.parametrize("end", ["waits", "stops", "dies"])

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from enum import Enum, auto
 from typing import Final
 
-from barrel_p2p.entities.atomic import replies, wire
+from barrel_p2p.entities.atomic import replies
 from barrel_p2p.entities.atomic.outgoing import AtomicCall
-from barrel_p2p.entities.atomic.wire import NOT_ATOMIC, RETRY
+from barrel_p2p.entities.atomic.wire import FULL, ID_REUSED, NOT_ATOMIC, RETRY, code_of
 from barrel_p2p.errors import CallError, CallTimeout, NodeDown, NoProc, Overloaded, Refused, StateUnavailable
 from barrel_p2p.process.names import ServerName
 from barrel_p2p.process.reasons import KILLED, SHUTDOWN, STATE_UNAVAILABLE, TIMEOUT, is_signal, is_word
@@ -43,7 +42,7 @@ def judge(call: AtomicCall, error: CallError, attempt: int, *, has_time: bool) -
     if not has_time:
         is_only_timeout = attempt == 1 and isinstance(error, CallTimeout)
         return Verdict.RAISE if is_only_timeout else Verdict.GIVE_UP
-    if error.reason != (RETRY, wire.FULL):
+    if code_of(error) != FULL:
         return Verdict.RETRY
     if _fills_callee_alone(call):
         return Verdict.GIVE_UP
@@ -52,7 +51,7 @@ def judge(call: AtomicCall, error: CallError, attempt: int, *, has_time: bool) -
 
 def is_turned_away(error: CallError) -> bool:
     """Whether an attempt has failed only because its callee is busy."""
-    return isinstance(error, Overloaded) or error.reason == (RETRY, wire.FULL)
+    return isinstance(error, Overloaded) or code_of(error) == FULL
 
 
 def _fills_callee_alone(call: AtomicCall) -> bool:
@@ -91,7 +90,7 @@ def final_error(call: AtomicCall) -> CallError:
         _, why = last.reason
     else:
         why = last._unsent_because or str(last)
-    is_full = why == wire.FULL
+    is_full = code_of(last) == FULL
     if is_full:
         what = f"{call.to!r} has no room for another reply"
         why = f"{why}. {replies.describe_limit(is_held=call.hold is not None)}"
@@ -107,12 +106,11 @@ def final_error(call: AtomicCall) -> CallError:
 
 def public_error(to: ServerName, refusal: Refused) -> CallError:
     """Hosts use refusals for some answers of their own. The program gets one only if its call has had no effect."""
-    reason = refusal.reason
-    if is_word(reason, NOT_ATOMIC):
+    if is_word(refusal.reason, NOT_ATOMIC):
         text = f"{to!r} runs a version of its class in which the method is not atomic: update all its hosts"
         return CallError(NOT_ATOMIC, text)
-    if type(reason) is str and reason.startswith(REPLY_NOT_SENT):
-        return CallError(reason, reason)
-    if type(reason) is str and re.fullmatch(wire.ID_REUSED.format(".+", ".{1,200}"), reason):
-        refusal.reason = "request_id_reused"
+    if code_of(refusal) == REPLY_NOT_SENT:
+        return CallError(refusal.reason, refusal.reason)
+    if code_of(refusal) == ID_REUSED:
+        refusal.reason = ID_REUSED
     return refusal

@@ -1,24 +1,32 @@
 """The form of an atomic call, and of the answers that only its handle sees.
 
 The request is ``{'$atomic', {Header, Given}, Request}``. ``Header`` is a ``CallHeader`` in MessagePack, and ``Given``
-is the id as the program has given it, or None. The texts here are part of the protocol.
+is the id as the program has given it, or None.
 """
 
 from __future__ import annotations
 
+import re
 from hashlib import blake2b
 from typing import Annotated, Any, Final
 
 from msgspec import DecodeError, Meta, Struct, msgpack
 
+from barrel_p2p.errors import CallError
+from barrel_p2p.process.reasons import is_signal
+from barrel_p2p.servers.server_loop import REPLY_NOT_SENT
 from barrel_p2p.term.keys import canonical
+from barrel_p2p.term.refusals import CODE
 from barrel_p2p.term.types import Atom
 
 RETRY: Final = Atom("$again")  # The refusal ``{RETRY, Text}``: the method has not run, and the caller should retry.
 NOT_ATOMIC: Final = Atom("$not_atomic")  # The refusal of a host whose version of the method is not atomic.
 STOPPED: Final = Atom("$stopped")  # ``{STOPPED, Reason}`` is stored for a method that has stopped without a reply.
-FULL: Final = "it is overloaded: too many of its calls may still be repeated"
-ID_REUSED: Final = "{} has had the request_id {} with other arguments"
+FULL: Final = "full"  # The code of a ``RETRY``: the record has no room for the reply.
+ID_REUSED: Final = "request_id_reused"  # The code of a refusal: the key has had the id with other arguments.
+# Hosts of 0.14.0 send no code, and its callers read none. These texts can't change while it may be in the cluster.
+FULL_TEXT: Final = "it is overloaded: too many of its calls may still be repeated"
+ID_REUSED_TEXT: Final = "{} has had the request_id {} with other arguments"
 
 ID_BYTES: Final = 16
 DIGEST_BYTES: Final = 8  # The size of the hash of a call's arguments.
@@ -90,6 +98,19 @@ def read_acks(data: bytes) -> list[Ack] | None:
         return _decode_acks(data)
     except DecodeError:
         return None
+
+
+def code_of(error: CallError) -> Any:
+    """The code of a host's refusal. It is None for the program's refusals, and for other errors."""
+    return vars(error).get(CODE) or _code_in_0_14(error.reason)
+
+
+def _code_in_0_14(reason: Any) -> str | None:
+    if type(reason) is not str:
+        return FULL if is_signal(reason, RETRY, 2) and reason == (RETRY, FULL_TEXT) else None
+    if reason.startswith("the request was handled, but the reply was not sent"):
+        return REPLY_NOT_SENT
+    return ID_REUSED if re.fullmatch(ID_REUSED_TEXT.format(".+", ".{1,200}"), reason) else None
 
 
 def external_id(given: Any) -> bytes:
