@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sized
 from itertools import accumulate
 from math import inf
 from typing import Final, Literal
@@ -23,7 +23,6 @@ LONG: Final = 1_000  # messages in a mailbox that do
 QUIET_S: Final = 10.0  # The age from which a problem is shown with the time of its last occurrence.
 BACKLOG_S: Final = 300.0  # The wait of a due reminder that is a problem. A failover or a burst takes less.
 POINTS: Final = 60  # of a plot: two minutes
-ENDED: Final = "ended after "  # The detail of a reminder that has returned begins so.
 BUSIEST: Final = 5  # keys of the cluster
 
 PROBLEMS: Final = ("PROBLEM", "WHERE", "METHOD", "NODE", "AGE", "TIMES", "DETAIL")
@@ -56,15 +55,20 @@ class Verdict(Struct, frozen=True):
 
 
 def problems(now: Cluster, before: Cluster | None = None) -> list[Row]:
-    """The rows of ``PROBLEMS``. With ``before``, each error that has been counted since then has a row."""
+    """The rows of ``PROBLEMS``."""
+    return [row_of(finding) for finding in findings_of(now, before)]
+
+
+def findings_of(now: Cluster, before: Cluster | None) -> list[Finding]:
+    """The worst come first. With ``before``, each error that has been counted since then is among them."""
     reported = list(_of_nodes(now))
     findings = [*_of_hosts(now), *_of_backlogs(now), *_merged(reported)]
     if before is not None:
         findings += _of_counts(now, before, reported)
-    return [_row(finding) for finding in ranked(_without_consequences(findings))]
+    return ranked(_without_consequences(findings))
 
 
-def verdict(now: Cluster, before: Cluster, rows: list[Row]) -> Verdict:
+def verdict(now: Cluster, before: Cluster, rows: Sized) -> Verdict:
     """A cluster is well only if it has no problems, all its nodes have reported, and its rates are known."""
     if rows:
         is_cut = any(len(snapshot["problems"]) >= MAX_PROBLEMS for snapshot in now.seen.values())
@@ -216,13 +220,13 @@ def _absent_node(absence: Finding) -> str:
     return str(absence.node)
 
 
-def _row(finding: Finding) -> Row:
+def row_of(finding: Finding) -> Row:
     where = f"{finding.kind} {finding.subject}".strip() or "the node"
     age = "" if finding.age is None else time_text(max(0.0, finding.age))
     last = f" (last {time_text(finding.quiet)} ago)" if finding.quiet >= QUIET_S else ""
     # A loss is about another node than its reporter, or about none.
     node = finding.subject if finding.what in _LOST_NODES else "" if finding.what == "vanished" else finding.node
-    ended = f"{ENDED}{finding.count:,} failures: " if finding.has_ended else ""
+    ended = f"ended after {finding.count:,} failures: " if finding.has_ended else ""
     return finding.what, where, finding.method, node, age, str(finding.count or ""), ended + finding.detail + last
 
 

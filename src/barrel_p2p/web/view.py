@@ -64,11 +64,10 @@ def _of_poll(poll: Poll, absent: Mapping[Atom, str], selected: str | None) -> di
     pairs = [(snapshot, before.seen.get(name, {})) for name, snapshot in now.seen.items()]
     name = Atom(selected[:MAX_NAME]) if selected else None
     states = {node: _state(poll, node) for node in (*now.seen, *now.unseen)} | dict.fromkeys(absent, "lost")
-    problems = health.problems(now, before)
+    problems = health.findings_of(now, before)
     names = _names_in(poll, absent)
     return {
-        "problems": problems[:MAX_ROWS],
-        "ended": health.ENDED,
+        "problems": [(*health.row_of(each), each.has_ended) for each in problems[:MAX_ROWS]],
         "more_problems": len(problems[MAX_ROWS:]),
         "verdict": health.verdict(now, before, problems),
         "kinds": list(_kinds(poll)),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import Counter
 from typing import Any
 
@@ -35,6 +36,22 @@ def test_a_look_asks_a_limited_number_of_nodes() -> None:
     page = asyncio.run(get(make_app(Source(NODES[0], ask), (), TOKEN), PAGE)).text
     assert page.count("?node=worker-") >= 24 and f"{len(asked)} shown" in page and f"<dd>{len(NODES)}</dd>" in page
     assert 24 < len(asked) <= MAX_NODES and set(asked.values()) == {1}
+
+
+@pytest.mark.slow
+def test_only_its_flag_marks_a_reminder_as_ended_and_the_last_release_sends_none() -> None:
+    told = {"what": "reminder fails", "kind": "cart", "method": "", "age": 5, "quiet": 0, "count": 3}
+    problems = [
+        told | {"subject": "new", "detail": "no luck", "has_ended": True},
+        told | {"subject": "old", "detail": "ended after a timeout"},
+    ]
+
+    async def ask(function: Atom, path: list[Atom]) -> Any:
+        return DIRECTORY if function == "directory" else snapshot(NODES[0], problems=problems)
+
+    page = asyncio.run(get(make_app(Source(NODES[0], ask), (), TOKEN), PAGE)).text
+    badges = dict(re.findall(r'data-key="reminder fails cart (\w+).*?>(reminder \w+)</b>', page))
+    assert badges == {"new": "reminder ended", "old": "reminder fails"}
 
 
 MANY = range(20_000)
