@@ -35,14 +35,13 @@ class HandOver:
         self._context = context
         self._overlay = overlay
         self._table = table
-        self._status = syncing.status
         self._holders = syncing.holders
         self._syncing = syncing
 
     async def run(self, name: Name, copy: Copy) -> str | None:
         """Deliver the unconfirmed writes, and finish the copies that are under way. Return what has failed, or None."""
         replica = copy.replica
-        awaited_cluster = self._status.awaits_cluster
+        awaited_cluster = self._syncing.status.awaits_cluster
         if replica.machine.unconfirmed is not None:
             await self._learn_holders(name, awaited_cluster=awaited_cluster)
         given_up = await self._compare(name, replica) if isinstance(name, Everywhere) else None
@@ -62,12 +61,12 @@ class HandOver:
         return failure
 
     async def _learn_holders(self, name: Name, *, awaited_cluster: bool) -> None:
-        if not await self._status.join_late():
+        if not await self._syncing.joining.on_demand.join_late():
             return
         with suppress(TimeoutError):
             async with self._context.timeout(STOP_PEER_TIMEOUT_S):
                 await self._syncing.read_holders(name, is_newcomer=awaited_cluster)
-                while not self._overlay.linked and await self._status.join_late():
+                while not self._overlay.linked and await self._syncing.joining.on_demand.join_late():
                     # Another newcomer has taken the neighbour away.
                     await self._syncing.read_holders(name, is_newcomer=True)
 

@@ -64,7 +64,7 @@ class Copies(NodeService):
         self.status: Final = joining.status
         self.sharing: Final = Sharing(kernel, overlay, membership)
         self.holders: Final = self.sharing.holders
-        self.syncing: Final = Syncing(kernel, overlay, replication, membership, self.status, self.holders)
+        self.syncing: Final = Syncing(kernel, overlay, replication, membership, joining, self.holders)
         self._hand_over = HandOver(kernel, overlay, membership.table, self.syncing)
         self._open: dict[Name, Copy] = {}
         self._lingering: dict[Name, _Lingering] = {}  # for at most ``DRAIN_S``, and the confirmation of a client
@@ -76,7 +76,7 @@ class Copies(NodeService):
     def open(self, name: Name, copy: Copy) -> None:
         self._open[name] = copy
         if not isinstance(name, Everywhere):
-            self.status.use()
+            self._joining.on_demand.use()
             self.sharing.add(name, copy)
 
     def close(self, name: Name, *, delivers: bool = True) -> None:
@@ -196,6 +196,6 @@ class Copies(NodeService):
             self._loss = FlushError(f"this client ends, and its writes may be lost: {loss}", loss.reason)
         elif why is not None and self._kernel.is_client and copy.receipts is None and copy.storage is not Storage.FILE:
             self._loss = FlushError(f"this client ends, and its writes to the {copy} may be lost, because {why}")
-        elif why == NOT_JOINED and not (copy.storage is Storage.FILE or self.status.may_be_first):
+        elif why == NOT_JOINED and not (copy.storage is Storage.FILE or self._joining.may_be_first):
             text = f"no other node has the writes of {node} to the {copy}, because {self.status.wait_reason()}"
             self._loss = NotConnected(f"{text}. Check contact_nodes")

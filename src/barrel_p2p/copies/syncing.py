@@ -42,7 +42,7 @@ from barrel_p2p.copies.sources import Sources
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.distribution.kernel import Kernel
 from barrel_p2p.errors import NotConnected
-from barrel_p2p.membership.joining.status import JoinStatus
+from barrel_p2p.membership.joining.service import JoiningService
 from barrel_p2p.membership.owned_map import OwnedMap
 from barrel_p2p.membership.pulling import pull
 from barrel_p2p.membership.service import Membership
@@ -95,7 +95,7 @@ class Syncing:
         overlay: Overlay,
         replication: Replication,
         membership: Membership,
-        status: JoinStatus,
+        joining: JoiningService,
         holders: Holders,
     ) -> None:
         self._kernel = kernel
@@ -103,14 +103,15 @@ class Syncing:
         self._replication = replication
         self._membership = membership
         self._table = membership.table
-        self.status: Final = status
+        self.joining: Final = joining
+        self.status: Final = joining.status
         self.holders: Final = holders
         self.sources: Final = Sources(kernel.name, overlay, membership.table, holders)
         self.news = asyncio.Event()
         self.caught_up_with_peers: WeakSet[ReplicaDriver] = WeakSet()
         membership.watch(lambda _: self.news.set())
         overlay.listen(lambda _: self.news.set())
-        status.watch(self.news.set)
+        self.status.watch(self.news.set)
 
     # --- catching up --------------------------------------------------------------------------------------------------
 

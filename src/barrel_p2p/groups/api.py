@@ -10,7 +10,7 @@ from barrel_p2p.errors import NoProc
 from barrel_p2p.groups.members import group_key
 from barrel_p2p.groups.memberships import MAX_NAME
 from barrel_p2p.groups.service import DEFAULT, GroupsService
-from barrel_p2p.membership.joining.status import JoinStatus
+from barrel_p2p.membership.joining.on_demand import OnDemand
 from barrel_p2p.process.current import current_process
 from barrel_p2p.process.reasons import NOPROC
 from barrel_p2p.process.threads import loop_only
@@ -37,8 +37,8 @@ class Groups:
     they have started. ``docs/reference/groups.md`` says when members leave.
     """
 
-    def __init__(self, context: ServiceContext, service: GroupsService, status: JoinStatus) -> None:
-        self._status = status
+    def __init__(self, context: ServiceContext, service: GroupsService, on_demand: OnDemand) -> None:
+        self._on_demand = on_demand
         self._context = context
         self._runtime = context.runtime
         self._service = service
@@ -70,7 +70,7 @@ class Groups:
             raise ValueError(f"a group is a term of at most {MAX_NAME} bytes, not {shown(group, 200)}")
         group = self._context.codec.decode(self._context.codec.encode(group))  # a copy, since a list may change later
         self._runtime.warn_if_stopped("nobody sees the members of its groups")
-        self._status.use()
+        self._on_demand.use()
         self._service.join(scope, group, pid)
 
     def leave(self, group: Any, pid: Pid | None = None, *, scope: str = DEFAULT) -> bool:
@@ -115,7 +115,7 @@ class Groups:
             async for workers in node.groups.watch("workers"):
                 print(len(workers), "workers")
         """
-        self._status.use()
+        self._on_demand.use()
         return self._service.open_watch(scope, group)
 
     # --- monitors -----------------------------------------------------------------------------------------------------
@@ -135,7 +135,7 @@ class Groups:
         Returns:
             The reference in these messages, and the present members.
         """
-        self._status.use()
+        self._on_demand.use()
         active = self._service.scope(scope)
         ref = self._service.monitors.add(current_process(), active.name, group)
         return ref, self._service.members.of(group_key(active.name, group))
@@ -158,7 +158,7 @@ class Groups:
 
     def _started(self, scope: str) -> Atom:
         """The name of a scope. Its first use starts it, which only the event loop can do."""
-        self._status.use()
+        self._on_demand.use()
         if get_ident() == self._runtime.thread:
             return self._service.scope(scope).name
         name = Atom(scope)

@@ -125,7 +125,7 @@ class Maps:
             await asyncio.sleep(0)  # A loop that retries must not hold the event loop.
         checked = MapOptions(**options)
         if not self._service.is_stopped:
-            await self._service.status.require_and_wait(f"it can't get the map {atom}")
+            await self._service.syncing.joining.on_demand.require_and_wait(f"it can't get the map {atom}")
         await self._service.open(atom, checked)
         await self._service.await_catch_up(atom)
         if atom not in self._service.opened:

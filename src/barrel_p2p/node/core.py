@@ -119,7 +119,7 @@ async def assemble(
         if kernel.carrier.finds_closed_ports:
             add(PortProbe(kernel, kernel.carrier, overlay))
     joining = add(JoiningService(kernel, overlay, membership, stored.members, has_joined=stored.has_joined))
-    early = add(EarlyMessages(kernel, overlay, joining.status))
+    early = add(EarlyMessages(kernel, overlay, joining.status, joining.on_demand))
     gossip = add(Gossip(overlay.broadcasts, kernel, early))
     copies = add(Copies(kernel, overlay, replication, membership, joining))
     maps = add(MapsService(kernel, overlay, replication, membership, copies, stored.maps, is_ready))

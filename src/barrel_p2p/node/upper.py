@@ -87,10 +87,10 @@ class UpperServices(UpperLayer):
         services[FirstCopy].tables.append(groups.replicated)
         services[Withdrawal].directories.append(groups)
         pubsub = add(PubSubService(kernel, overlay, membership, early))
-        add(PubSub(kernel, pubsub, add(Groups(kernel, groups, joining.status))))
+        add(PubSub(kernel, pubsub, add(Groups(kernel, groups, joining.on_demand))))
         placement = add(PlacementService(kernel.runtime, membership))
         add(placement.api)
-        election = add(ElectionService(kernel, overlay, replication, membership, joining.status))
+        election = add(ElectionService(kernel, overlay, replication, membership, joining))
         add(Election(kernel.runtime, election, add(Locks(kernel, election, membership, joining))))
         reminders = add(
             RemindersService(

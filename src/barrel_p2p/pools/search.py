@@ -36,7 +36,7 @@ class InstanceSearch:
         """This node may be joining, others may know a new instance, or its own may soon be offered."""
         name, where = call.to.name, call.to._where
         status = self._joining.status
-        status.use()
+        self._joining.on_demand.use()
         found = await self._ask_others(call)
         if found is None and status.state is JoinState.JOINING:
             with suppress(TimeoutError):

@@ -39,7 +39,7 @@ class EarlyCasts:
         self, to: ServerName, sender: Process | None, message: Any, on_drop: Callable[[], object] = lambda: None
     ) -> bool:
         """Return whether a message that has found no instance is kept. Raises EncodeError if it can't be sent."""
-        self._early.status.use()
+        self._early.on_demand.use()
         if self._runtime.has_stopped or not is_cast(message):
             return False
         key = term_key(to.name)

@@ -7,7 +7,7 @@ import pytest
 
 from barrel_p2p.copies.hand_over import HandOver
 from barrel_p2p.membership.joining.early_messages import EarlyMessages
-from barrel_p2p.membership.joining.status import JoinStatus
+from barrel_p2p.membership.joining.on_demand import OnDemand
 from barrel_p2p.testing.world import World
 from harness.deployments.episodes import DEPLOYMENTS, FAULTS, short_job
 from harness.deployments.history import faults_of
@@ -36,6 +36,6 @@ def test_the_checker_notices_a_stop_that_hands_nothing_over(monkeypatch):
 
     assert not faults()
     monkeypatch.setattr(HandOver, "run", do_nothing)
-    monkeypatch.setattr(JoinStatus, "join_late", do_nothing)
+    monkeypatch.setattr(OnDemand, "join_late", do_nothing)
     monkeypatch.setattr(EarlyMessages, "drain", do_nothing)  # Otherwise the job joins, for the sake of its broadcasts.
     assert faults().keys() >= {"lost write", "lost increment"}

@@ -6,7 +6,7 @@ import pytest
 
 from barrel_p2p import FlushError, NotConnected, NotSynced, cast, receive, spawn, via
 from barrel_p2p.copies.service import DRAIN_S
-from barrel_p2p.membership.joining.status import LATE_JOIN_S
+from barrel_p2p.membership.joining.on_demand import LATE_JOIN_S
 from guarantees.lifetime.effects import POOL, Recorder
 from harness.logs import warnings_of
 from harness.replication.orders import opener, orders, write_and_flush

@@ -56,7 +56,7 @@ class RemindersService(NodeService):
         self._context = kernel
         self._is_client = kernel.is_client
         self._overlay = overlay
-        self._status = joining.status
+        self._joining = joining
         self._has_ever_joined = joining.mark.is_set or bool(copy.former_members)  # Older releases leave no mark.
         self._offline_kinds: set[str | None] = set()  # of the keys that it has written before it had ever joined
         self._has_subscribed = False
@@ -94,11 +94,11 @@ class RemindersService(NodeService):
     def add(self, work: Work) -> None:
         """Let this node call a function of the user."""
         self._check_running()
-        self._status.require("it would run the function by itself")
+        self._joining.on_demand.require("it would run the function by itself")
         self.runner.add(work)
 
     def subscribe(self, process: Process) -> None:
-        self._status.use()
+        self._joining.on_demand.use()
         self.copy.replicate()
         self._delivery.subscribe(process)
         self._has_subscribed = True
@@ -124,8 +124,9 @@ class RemindersService(NodeService):
             if self._has_never_joined():
                 self._offline_kinds.add(kind_of(key))
             return is_mistake
-        await self._status.use_and_wait()
-        has_cluster = self._status.reaches_member
+        await self._joining.on_demand.use_and_wait()
+        table = self._membership.table  # A neighbour that is a client passes messages on to the members.
+        has_cluster = any(table.has_other_members or not table[peer].is_client for peer in self._overlay.linked)
         if not has_cluster and not self._delivery.subscribers.any():
             raise NotConnected(
                 "this client is in no cluster, so no other node would hear of its reminders: "
@@ -167,9 +168,9 @@ class RemindersService(NodeService):
 
     def _has_never_joined(self) -> bool:
         """Whether the node looks for a cluster that its data directory has never been in, and can't begin one."""
-        status = self._status
+        status = self._joining.status
         has_joined = self._has_ever_joined or status.has_had_neighbour
-        return status.awaits_cluster and not (has_joined or status.may_be_first)
+        return status.awaits_cluster and not (has_joined or self._joining.may_be_first)
 
     def take_loss(self) -> NotConnected | None:
         """The error for the end of a node whose reminders nobody would run or cancel, as with a mistyped contact."""
@@ -177,7 +178,7 @@ class RemindersService(NodeService):
         if not self._has_never_joined() or all(map(self._runs_itself, kinds)):
             return None
         text = f"no other node has the reminders that {self._context.name} has set or cancelled"
-        return NotConnected(f"{text}, because {self._status.wait_reason()}. Check contact_nodes")
+        return NotConnected(f"{text}, because {self._joining.status.wait_reason()}. Check contact_nodes")
 
     def _runs_itself(self, kind: str | None) -> bool:
         return self.runner.handles(kind) or (self._has_subscribed and not self.runner.is_for_function((kind,)))

@@ -25,7 +25,7 @@ from barrel_p2p.distribution.connect.arbiter_events import DownReason
 from barrel_p2p.distribution.connect.connections import PeerListener
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.entities.wire import ENTITIES, MAX_HOSTS
-from barrel_p2p.membership.joining.status import JoinStatus
+from barrel_p2p.membership.joining.machine import is_seed
 from barrel_p2p.membership.lease_table import NodeAlive, NodeDead
 from barrel_p2p.membership.peer import OnLease
 from barrel_p2p.membership.service import Membership
@@ -63,7 +63,6 @@ class HostDiscovery(PeerListener):
         context: ServiceContext,
         overlay: Overlay,
         membership: Membership,
-        status: JoinStatus,
         known: Callable[[], Known],
         kinds: KnownKinds,
         changed: Callable[[], None],
@@ -71,7 +70,7 @@ class HostDiscovery(PeerListener):
         self._context = context
         self._overlay = overlay
         self._membership = membership
-        self._status = status
+        self._is_seed = is_seed(context.name, context.options.contact_nodes)
         self._known = known
         self._kinds = kinds
         self._changed = changed
@@ -93,7 +92,7 @@ class HostDiscovery(PeerListener):
         """For how many seconds this node may not know the others yet."""
         if self._overlay.linked:
             return self._met + SETTLE_S - self._context.now()
-        return self._start + JOIN_S - self._context.now() if self._status.has_contacts else 0.0
+        return 0.0 if self._is_seed else self._start + JOIN_S - self._context.now()
 
     def record_all_met(self) -> None:
         """The test kit has seen that this node knows all members."""

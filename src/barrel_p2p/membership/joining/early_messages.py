@@ -20,6 +20,7 @@ from msgspec import Struct
 
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import DecodeError, EncodeError, NoProc, NotConnected
+from barrel_p2p.membership.joining.on_demand import OnDemand
 from barrel_p2p.membership.joining.status import JoinState, JoinStatus
 from barrel_p2p.overlay.service import Overlay
 from barrel_p2p.process.backpressure.gates import Gate
@@ -61,10 +62,11 @@ class EarlyMessages(NodeService):
             limit, the oldest are dropped.
     """
 
-    def __init__(self, context: ServiceContext, overlay: Overlay, status: JoinStatus) -> None:
+    def __init__(self, context: ServiceContext, overlay: Overlay, status: JoinStatus, on_demand: OnDemand) -> None:
         self._context = context
         self._overlay = overlay
         self.status: Final = status
+        self.on_demand: Final = on_demand
         self.gate: Final = Gate()
         self._high_water = context.options.send_hard_limit // 4
         self._numbers = count()
@@ -111,11 +113,11 @@ class EarlyMessages(NodeService):
         self._keep(_ALL_NODES, None, send, size, on_end)
 
     def use_cluster(self) -> None:
-        self.status.use()
+        self.on_demand.use()
 
     def require_cluster(self) -> None:
         """Raise NotConnected if no other node could get a broadcast of this client."""
-        self.status.require("nobody would get its message")
+        self.on_demand.require("nobody would get its message")
 
     # --- casts --------------------------------------------------------------------------------------------------------
 
@@ -232,8 +234,9 @@ class EarlyMessages(NodeService):
     async def drain(self) -> None:
         """A script may start its node, send, and stop it at once."""
         if self._kept and self.is_joining:
-            await self.status.join_late()
-            await wait_until(lambda: not (self._kept and self.is_joining), self._progress, self.status.late_join_time())
+            await self.on_demand.join_late()
+            timeout = self.on_demand.late_join_time()
+            await wait_until(lambda: not (self._kept and self.is_joining), self._progress, timeout)
 
     def stop(self) -> None:
         while self._kept:
