@@ -1,115 +1,119 @@
-"""Work on a file that is written once, and runs either beside the event loop or in it.
+"""Tasks on a file that a blocking caller can finish.
 
-The work is a generator of *steps*. It computes in the event loop, and yields a ``Job`` for each use of the disk::
+``prices[key] = value`` and ``maps.open`` can't await, and must not overtake the work that is under way on their file.
+An ``asyncio.Task`` can't go on while they block the event loop. So that work is a coroutine in a ``DiskTask``::
 
-    def save(self) -> Steps[None]:
-        rows = self._encode()
-        yield from off_loop(self._worker.run, self._store.write, rows)
+    async def save(self) -> None:
+        await Job(self._worker.run, self._store.write, self._encode())
 
-``take`` gives the jobs to their worker. ``take_now`` blocks instead, for a caller that can't await. It may take over
-steps that ``take`` has begun. So a blocking write never overtakes an earlier one.
+Such a coroutine may await only a ``Job``, ``asyncio.sleep(0)`` or another ``DiskTask``.
 """
 
 from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Awaitable, Callable, Generator, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Generator
 from concurrent.futures import Future
 from contextvars import Context
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any, Generic
 
 from barrel_p2p.disk.worker import Result
 from barrel_p2p.support.tasks import start_task
 
-HandOver: TypeAlias = Callable[[Callable[[], None]], Awaitable[None]]
-"""A method of a ``Worker`` that calls a function."""
+HandOver = Callable[[Callable[[], None]], Awaitable[None]]  # a method of a ``Worker`` that calls a function
 
 
-class Job:
+class Job(Generic[Result]):
     """One call that may wait for the disk. It runs once, in the thread that comes first."""
 
-    def __init__(self, hand_over: HandOver, work: Callable[[], Any]) -> None:
+    def __init__(self, hand_over: HandOver, work: Callable[..., Result], *args: Any) -> None:
         self.hand_over = hand_over
-        self.outcome: Future[Any] = Future()
-        self._work = work
+        self._work = partial(work, *args)
+        self._outcome: Future[Result] = Future()
         self._running = threading.Lock()
 
     def run(self) -> None:
         """Return when the job is done, by this thread or by another."""
         with self._running:
-            if not self.outcome.done():
+            if not self._outcome.done():
                 try:
-                    self.outcome.set_result(self._work())
+                    self._outcome.set_result(self._work())
                 except Exception as error:
-                    self.outcome.set_exception(error)
+                    self._outcome.set_exception(error)
 
-    def cancel(self) -> None:
-        """Wait for a job that has begun. Any other never runs."""
-        with self._running:
-            self.outcome.cancel()
-
-
-Steps: TypeAlias = Generator[Job | None, None, Result]
-"""None stands for a turn of the event loop."""
-
-
-def off_loop(hand_over: HandOver, work: Callable[..., Result], *args: Any) -> Steps[Result]:
-    """The step that calls a function."""
-    job = Job(hand_over, partial(work, *args))
-    try:
-        while not job.outcome.done():  # Several callers may take the same steps.
-            yield job
-    except GeneratorExit:
-        job.cancel()
-        raise
-    result: Result = job.outcome.result()
-    return result
+    def __await__(self) -> Generator[Job[Any], None, Result]:
+        try:
+            while not self._outcome.done():  # Each caller that finishes the task gets the job.
+                yield self
+        except GeneratorExit:
+            with self._running:  # Wait for a job that has begun. Any other never runs.
+                self._outcome.cancel()
+            raise
+        return self._outcome.result()
 
 
-async def take(steps: Iterable[Job | None]) -> None:
-    for job in steps:
-        await (asyncio.sleep(0) if job is None else job.hand_over(job.run))
+class DiskTask:
+    """A coroutine that goes on only while somebody finishes it. Several callers may, and only one gets its error."""
 
+    def __init__(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        self._jobs = _jobs_of(coroutine)
 
-def take_now(steps: Iterable[Job | None]) -> None:
-    for job in steps:
-        if job is not None:
+    def begin(self) -> bool:
+        """Run up to the first wait. Return whether there is one."""
+        return any(True for _ in self._jobs)
+
+    async def finish(self) -> None:
+        """Leave the jobs to their worker. A cancellation only pauses the task."""
+        for job in self._jobs:
+            await (asyncio.sleep(0) if job is None else job.hand_over(job.run))
+
+    def finish_now(self) -> None:
+        """Run the jobs in this thread."""
+        for job in filter(None, self._jobs):
             job.run()
+
+    def __await__(self) -> Generator[Job[Any] | None, None, None]:
+        return (job for job in self._jobs)  # A new generator, so that closing the waiter doesn't close this task.
+
+    def close(self) -> None:
+        """Give the task up: its coroutine gets ``GeneratorExit``. This blocks while one of its jobs runs."""
+        self._jobs.close()
+
+
+def _jobs_of(coroutine: Coroutine[Any, Any, None]) -> Generator[Job[Any] | None, None, None]:
+    """Unlike a coroutine, a generator may be asked again after its end. None comes from ``asyncio.sleep(0)``."""
+    yield from coroutine.__await__()
 
 
 class Background:
-    """Takes the steps of ``make_steps`` after each ``wake``, one series at a time.
+    """Runs ``work`` as a ``DiskTask`` after each ``wake``, one at a time."""
 
-    Attributes:
-        steps: The series that is under way. ``take_now`` may finish it.
-    """
-
-    def __init__(self, loop: asyncio.AbstractEventLoop, make_steps: Callable[[], Steps[None]]) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         self._loop = loop
-        self._make_steps = make_steps
-        self._task: asyncio.Task[None] | None = None
+        self._work = work
+        self._runner: asyncio.Task[None] | None = None
         self._is_due = False
-        self.steps: Steps[None] | None = None
+        self.task: DiskTask | None = None  # while it is under way
 
     def wake(self) -> None:
         self._is_due = True
-        if self._task is None:
-            self._task = start_task(self._work(), self._loop, context=Context())
+        if self._runner is None:
+            self._runner = start_task(self._run(), self._loop, context=Context())
 
-    def end(self) -> Steps[None]:
-        """Finish the series that is under way, and begin no other."""
+    async def end(self) -> None:
+        """Within a ``DiskTask``, finish the work that is under way, and begin no other."""
         self._is_due = False
-        if self.steps is not None:
-            yield from self.steps
+        if self.task is not None:
+            await self.task
 
-    async def _work(self) -> None:
+    async def _run(self) -> None:
         try:
             while self._is_due:
                 self._is_due = False
-                self.steps = self._make_steps()
-                await take(self.steps)
-                self.steps = None
+                self.task = DiskTask(self._work())
+                await self.task.finish()
+                self.task = None
         finally:
-            self._task = None
+            self._runner = None

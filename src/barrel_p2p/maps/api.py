@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Never
 
-from barrel_p2p.disk.jobs import take_now
 from barrel_p2p.errors import MapClosed
 from barrel_p2p.maps.map import PREFIX, ReplicatedMap
 from barrel_p2p.maps.service import ANTI_ENTROPY_MS, MAX_VALUE_BYTES, MapOptions, MapsService, Validator
@@ -100,7 +99,7 @@ class Maps:
         if known is not None and options in (known[1], MapOptions()):  # a read, which any thread may make
             return known[0]
         runtime_of(self._runtime)  # checks the thread
-        take_now(self._service.steps_to_open(atom, options))
+        self._service.open_now(atom, options)
         return self._service.opened[atom][0]
 
     async def aopen(self, name: str, *misplaced: Never, **options: Any) -> ReplicatedMap:

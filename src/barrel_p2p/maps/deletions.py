@@ -14,7 +14,7 @@ import msgspec
 from barrel_p2p.copies.holders import Holders
 from barrel_p2p.disk.disk import Disk
 from barrel_p2p.disk.formats import Format
-from barrel_p2p.disk.jobs import Background, Steps, off_loop, take, take_now
+from barrel_p2p.disk.jobs import Background, DiskTask, Job
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, StoreError
 from barrel_p2p.membership.service import Membership
@@ -60,8 +60,8 @@ class Deletions:
     def add(self, name: Atom) -> None:
         """This blocks, as the deletion of the file does."""
         put_newest(self._notes, str(name), self._holders_of(name, ()), MAX_NOTES)
-        take_now(self._background.end())
-        take_now(self._save())
+        DiskTask(self._background.end()).finish_now()
+        DiskTask(self._save()).finish_now()
 
     def review(self) -> Notes:
         """Return the notes. Each first gets the present holders, because a map may have been opened again."""
@@ -72,17 +72,17 @@ class Deletions:
         return notes
 
     async def close(self) -> None:
-        await take(self._background.end())
+        await DiskTask(self._background.end()).finish()
 
     def _holders_of(self, name: Atom, earlier: tuple[str, ...]) -> tuple[str, ...]:
         nodes = [*self._holders.of(name), *self._holders.lost(name)]
         members = [str(node) for node in nodes if not self._members[node].is_client]
         return tuple(dict.fromkeys([*members, *earlier]))[:MAX_HOLDERS]
 
-    def _save(self) -> Steps[None]:
+    async def _save(self) -> None:
         try:
             with closing(self._context.disk.worker()) as worker:
-                yield from off_loop(worker.run, self._write, msgspec.json.encode(self._notes))
+                await Job(worker.run, self._write, msgspec.json.encode(self._notes))
         except _FAULTS as error:
             log.warning("can't write %s, so a backup may need --without for a deleted map: %s", FILE, error)
 

@@ -23,7 +23,7 @@ from barrel_p2p.cluster.reminders.kinds import check, token
 from barrel_p2p.copies import sharing
 from barrel_p2p.copies.holders import Everywhere
 from barrel_p2p.copies.service import Copies
-from barrel_p2p.disk.jobs import take
+from barrel_p2p.disk.jobs import DiskTask
 from barrel_p2p.distribution.context import NodeService, ServiceContext
 from barrel_p2p.errors import MessageTooLarge, StoreError
 from barrel_p2p.membership.service import Membership
@@ -115,8 +115,8 @@ class Copy(NodeService):
     async def load(self) -> None:
         """Read the disk, and let the event loop turn meanwhile."""
         if self.context.listing.exists(FILE):
-            with closing(self.file.load()) as steps:
-                await take(steps)
+            with closing(DiskTask(self.file.load())) as loading:
+                await loading.finish()
             async for entries in in_slices(self.entries(), INDEXED_AT_ONCE):
                 for entry in entries:
                     self.key_changed(entry.key, True)

@@ -15,7 +15,7 @@ import msgspec
 from msgspec import Struct
 
 from barrel_p2p.disk.formats import Format
-from barrel_p2p.disk.jobs import Steps, off_loop
+from barrel_p2p.disk.jobs import Job
 from barrel_p2p.disk.store import Rows
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import ConfigError, StoreError
@@ -93,37 +93,37 @@ class ReminderFile(MapFile):
             self.members = [validate_node_name(name) for name in names]
         return super()._read_notes()
 
-    def _catch_up(self) -> Steps[None]:
+    async def _catch_up(self) -> None:
         staged, self._staged = self._staged, []
         try:
-            yield from self._catch_up_with(staged)
+            await self._catch_up_with(staged)
         except Exception as error:  # No caller may wait for ever.
             self._refuse(staged, error)
             raise
 
-    def _catch_up_with(self, staged: Sequence[_Staged]) -> Steps[None]:
+    async def _catch_up_with(self, staged: Sequence[_Staged]) -> None:
         if staged and not self.is_open:
             try:
-                yield from self._open()
+                await self._open()
             except (ConfigError, StoreError) as error:
                 self._refuse(staged, error)
                 staged = []
-        yield from super()._catch_up()
+        await super()._catch_up()
         for is_live in (False, True):  # A full disk still takes removals.
             for some in batched([each for each in staged if each.entry.live is is_live], ROWS_PER_WRITE):
-                yield from self._write_staged(some, adds=is_live)
+                await self._write_staged(some, adds=is_live)
 
-    def _write_staged(self, staged: Sequence[_Staged], *, adds: bool) -> Steps[None]:
+    async def _write_staged(self, staged: Sequence[_Staged], *, adds: bool) -> None:
         entries = [self._state.rebased(each.entry) for each in staged]
         rows = [self._row(entry) for entry in entries if entry is not None]
         is_written = is_flushed = False
         if self._is_quick:
             began = self._context.now()
-            is_written, is_flushed = yield from off_loop(self._worker.run, self._try_with_flush, rows, adds)
+            is_written, is_flushed = await Job(self._worker.run, self._try_with_flush, rows, adds)
             self._is_quick = is_flushed and self._context.now() - began < QUICK_S
         try:
             if not is_written:
-                yield from self._write(rows, adds=adds)
+                await self._write(rows, adds=adds)
         except (ConfigError, StoreError) as error:
             self._refuse(staged, error)
             return
