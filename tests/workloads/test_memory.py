@@ -4,8 +4,8 @@ Three hosts and a worker do the work of a soak. A client comes and goes each hou
 new name every ``WORKER_HOURS``. The wall clocks, which end tombstones and past writers, live through all three days.
 The timers get only ``HOUR_S`` of each hour, which is enough for a timer of an hour to end before the third day.
 
-Much of the remaining growth is that of bounded tables which three days don't fill: past members, the marks of
-``flush``, and the codec's latest pids. ``TEST_DAYS=6`` shows more days, and compares the last two.
+Much of the remaining growth is that of bounded tables which three days don't fill: the rows of past members in the
+version vectors, and the codec's latest pids. ``TEST_DAYS=6`` shows more days, and compares the last two.
 
 tracemalloc sees the objects of Python, and not the memory of SQLite or of the extension.
 """
@@ -94,6 +94,8 @@ def free_node(world, host):
     world._loops.remove(loop)
     for events in world.clock._due.values():
         events[:] = [event for event in events if event[0] != loop.take]
+    for ports in [ports for ports in world.links._links if host.port in ports]:
+        del world.links._links[ports]
     host.disk.__init__()
     host.port.contacts = ()
     del host.node, host._options, host._rng, host._environment, host._main, host._stopping
@@ -129,7 +131,6 @@ def memory_by_line(snapshot_file):
 
 
 @pytest.mark.timeout(3600)
-@pytest.mark.xfail(raises=AssertionError, reason="a known gap: the third day adds 2.5 %, and the sixth 1.1 %")
 def test_the_third_day_adds_at_most_two_percent(tmp_path):
     async def story(world):
         cluster = Cluster(world, await world.cluster(3, prepare_host))
@@ -142,6 +143,7 @@ def test_the_third_day_adds_at_most_two_percent(tmp_path):
             gc.collect()
             tracemalloc.take_snapshot().dump(tmp_path / str(day))  # In memory, it would count on the next day.
 
+    World().play(lambda world: world.cluster(1, prepare_host))  # The first node imports code, which mustn't count.
     tracemalloc.start()
     try:
         World().play(story, limit=2 * DAYS * 24 * HOUR_S)
