@@ -25,9 +25,7 @@ if sys.platform == "win32":
 else:
     # The fork server imports what a node needs. The imports take most of a node's start.
     processes = multiprocessing.get_context("forkserver")
-    processes.set_forkserver_preload(
-        ["barrel_p2p.node.node", "barrel_p2p.node.upper", "barrel_p2p.distribution.connect.carrier_quic"]
-    )
+    processes.set_forkserver_preload(["barrel_p2p.node.node", "barrel_p2p.distribution.connect.carrier_quic"])
 
 
 def state_and_parent(task: Path) -> list[str]:

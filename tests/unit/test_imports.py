@@ -42,7 +42,7 @@ def test_a_name_that_does_not_exist_is_an_error() -> None:
         ("import barrel_p2p.testing.plugin", {"cryptography", "barrel_p2p.node.node", "barrel_p2p._native"}),
         ("from barrel_p2p import GenServer, Supervisor, call", {"cryptography", "sqlite3", "barrel_p2p.net.quic"}),
         (
-            "from barrel_p2p import Node; import barrel_p2p.node.upper",
+            "from barrel_p2p import Node",
             {"barrel_p2p.storage.postgres", "cryptography.x509", "importlib.metadata", "multiprocessing", "starlette"},
         ),
     ],

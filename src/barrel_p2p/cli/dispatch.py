@@ -31,8 +31,6 @@ def run(words: list[str], modules: Mapping[str, str], *, imported: Callable[[], 
     try:
         name, rest = _command(words, modules)
         module = import_module(f"barrel_p2p.cli.{modules[name]}")
-        if "barrel_p2p.node.node" in sys.modules:
-            import_module("barrel_p2p.node.upper")  # Otherwise the first ``Node`` would load it, after ``imported``.
         imported()
         parser: Parser = module.parser(name)
         arguments = parser.read(rest)

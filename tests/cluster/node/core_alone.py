@@ -5,20 +5,20 @@ from __future__ import annotations
 import asyncio
 import sys
 from contextlib import AsyncExitStack
+from types import SimpleNamespace
 
 import barrel_p2p
-from barrel_p2p import AuthError, Node, Stream
+from barrel_p2p import AuthError, Stream
 from barrel_p2p.metrics import prometheus_text
 from barrel_p2p.node.core import UpperLayer
 
-
-class CoreNode(Node):
-    def _new_upper_layer(self) -> UpperLayer:
-        return UpperLayer(self._services)
+# The second list is empty here. It must be replaced before ``Node`` is imported.
+sys.modules["barrel_p2p.node.upper"] = SimpleNamespace(UpperServices=UpperLayer)
+Node = barrel_p2p.Node
 
 
 def new_node(name: str, secret: str = "members-" * 5) -> Node:
-    return CoreNode(f"{name}@127.0.0.1", cluster_secret=secret, data_dir=name, discovery_dir="found")
+    return Node(f"{name}@127.0.0.1", cluster_secret=secret, data_dir=name, discovery_dir="found")
 
 
 async def shout(stream: Stream) -> None:

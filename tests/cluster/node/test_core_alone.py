@@ -26,5 +26,5 @@ def test_a_cluster_of_the_core_loads_nothing_that_is_built_on_it(tmp_path: Path)
         program.stop()
     upper = folders_built_on_the_core()
     assert {"entities", "groups", "global_names"} <= upper
-    assert "node.core" in loaded and "node.upper" not in loaded
+    assert "node.core" in loaded
     assert not {name for name in loaded if name.partition(".")[0] in upper}

@@ -48,7 +48,6 @@ def _parent() -> subprocess.Popen[str]:
 def _serve() -> None:
     for name in PRELOADED:
         import_module(f"barrel_p2p.cli.{name}")
-    import_module("barrel_p2p.node.upper")
     gc.freeze()
     for line in sys.stdin:
         child = os.fork()
