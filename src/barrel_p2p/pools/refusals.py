@@ -63,7 +63,7 @@ class Refusals:
 
     def refused(self, instance: Instance, labels: Labels | None, number: int) -> None:
         """An instance has refused the call with that number."""
-        if instance.is_removed:
+        if instance.is_removed or self._was_only_choice(labels):
             return
         self._extend_row(instance)
         is_preferred = labels is not None and bool(labels.prefer) and _would_choose(labels, instance)
@@ -101,6 +101,12 @@ class Refusals:
         self.wake(instance)
         self.rests.pop(instance, None)
         instance.refusals = 0
+
+    def _was_only_choice(self, labels: Labels | None) -> bool:
+        """No other instance could have got the call, so its refusal doesn't show that this one is worse."""
+        if labels is None or not labels.where:
+            return False
+        return self._picker.indexed().having(labels.where).bit_count() == 1
 
     def _extend_row(self, instance: Instance) -> None:
         """Refusals overtake the answers to long calls. An instance whose open calls keep growing accepts some."""

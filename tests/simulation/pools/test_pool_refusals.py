@@ -138,3 +138,12 @@ async def test_the_error_of_a_pool_says_which_exception_is_for_whom(world):
     caller, _, _ = await labelled_fleet(world, NEAR)
     with pytest.raises(CallError, match="Refused for a mistake of the caller, and any other exception for a fault"):
         await caller.run(call, POOL, "raise")
+
+
+@story
+async def test_refusals_of_calls_that_only_one_worker_may_take_keep_no_other_call_from_it(world):
+    caller, workers, _ = await labelled_fleet(world, NEAR, FAR, FAR, server=Desk)
+    _, refused = await load(caller, Desk.at(via("pool", "work", where=NEAR)).ask, [(True, 0)] * 2 * LONG_ROW)
+    assert refused == 2 * LONG_ROW
+    nodes, _ = await load(caller, Desk.at(PREFERRING).ask, [(False, 0)] * 10)
+    assert nodes == [workers[0].name] * 10
