@@ -12,8 +12,8 @@ from barrel_p2p import Entity, GenServer, Node, Pid, Refused, attempt, method, m
 class Tenant(Entity):
     kind = "tenant"
 
-    async def init(self, key: str, state: tuple[int, list[Pid], float] | None = None) -> None:
-        self.used, self.holders, self.deadline = state or (0, [], 0.0)
+    async def init(self, key: str, state: tuple | None = None) -> None:
+        self.used, self.holders, self.deadline, *_ = *(state or (0, [])), 0.0  # A state may lack its deadline.
         for holder in self.holders:  # Monitors don't move with an entity.
             monitor(holder)
 
