@@ -134,8 +134,6 @@ class Rows:
         return replace(head, data=self._data[key]) if key in self._data else self.heads[key]
 
     async def page(self, after: bytes, parts: bytes) -> tuple[Row, ...]:
-        if not parts:
-            return ()
         bounds = [_bounds(after, parts, PAGE)]
         found, spare_keys = await self._query_both(_LIST, _SPARE_KEYS, bounds)
         listed = [(place, key) for place, key, is_in_place, *_ in found if is_in_place]
@@ -146,7 +144,7 @@ class Rows:
     async def digests(self, after: bytes, parts: bytes) -> tuple[Row, ...]:
         """Return the last key and the digest of each of the next pages."""
         pages: list[Row] = []
-        count = PAGE if parts else 0
+        count = PAGE
         while count == PAGE and len(pages) < DIGESTS:
             bounds = [_bounds(after, parts, PAGE)]
             found, span = await self._query_both(_DIGEST, _SPAN, bounds)
@@ -328,8 +326,8 @@ def recognized(unknown: Row, whole: Row) -> Row | None:
 
 def _bounds(after: bytes, parts: bytes, limit: int, last: bytes | None = None) -> tuple[Value, ...]:
     """The parameters of ``_RANGE``."""
-    lowest = max(after, bytes((min(parts),)))
-    highest = last or _last_key(max(parts))
+    lowest = max(after, bytes((min(parts, default=0),)))
+    highest = last or _last_key(max(parts, default=0))
     return lowest, highest, after, parts, limit
 
 
