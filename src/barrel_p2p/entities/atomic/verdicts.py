@@ -1,4 +1,9 @@
-"""Decides whether to retry a failed attempt of an atomic call. If not, builds the error that the program gets."""
+"""Decides whether to retry a failed attempt of an atomic call. If not, builds the error that the program gets.
+
+The callee stores the reply under the call's id, so that a retry has no second effect. It has little room for replies.
+A call *pins* its reply until its timeout. If the caller is a *run* of a reminder, which is repeated after a crash, a
+call with a given id *holds* its reply until that run has ended for good.
+"""
 
 from __future__ import annotations
 
@@ -24,8 +29,8 @@ class Verdict(Enum):
 
     RETRY = auto()
     RETRY_WITHOUT_HOLD = auto()
-    """The callee is full. One run may make any number of calls with the program's own ids, so they can't all be held.
-    The call drops its hold, if it has one, and only pins its reply."""
+    """The callee is full, so the call drops its hold and only pins its reply. A run may make any number of calls with
+    given ids, and they can't all be held. Only an id from ``idempotency_key()`` never drops its hold."""
     GIVE_UP = auto()
     """Raise an error that sums up all attempts."""
     RAISE = auto()
@@ -68,7 +73,9 @@ def _is_retryable(error: CallError) -> bool:
 
     ``Overloaded`` is a ``CallTimeout``, and ``StateUnavailable`` is retried by its reason.
     """
-    if isinstance(error, Refused) or error.reason is NOT_RUNNING:
+    if error.reason is NOT_RUNNING:
+        return False
+    if isinstance(error, Refused):
         return is_signal(error.reason, RETRY, 2)
     reason = error.reason
     while type(reason) is tuple and len(reason) == 2:
