@@ -1,6 +1,10 @@
 """A host bootstraps the roster of its kind only if no member knows of saved states.
 
-No waiting can tell a new cluster from a partition. So beyond loopback an operator has to say which it is.
+The *roster* lists the hosts that vote and hold the states. A second roster would start keys without their states.
+So a host needs evidence: its contacts and the members have answered, and no *holder* (a host that was last known to
+have states) is absent. ``_missing_evidence`` has the whole list.
+
+No waiting can tell a new cluster from a partition. So beyond loopback an operator has to say which it is (``init``).
 """
 
 from __future__ import annotations
@@ -36,8 +40,9 @@ MAX_ASKED: Final = 64  # The most members that are asked for saved states. In a 
 class Bootstrap:
     """Asks the members, and tells the roster when nobody knows of another roster.
 
-    An upgraded seed looks for its former peers for more than a minute, and may never have had any. So it bootstraps a
-    roster early if it has states of its own. It serves only those states until the search has ended.
+    A *seed* has no contact but itself. After an upgrade it looks for its former peers for more than a minute, and may
+    never have had any. So it bootstraps a roster *early* if it has states of its own. It serves only those states until
+    the search has ended.
 
     Attributes:
         knows_hosts: The living hosts of the kind are known.

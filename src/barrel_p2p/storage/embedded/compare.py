@@ -1,4 +1,9 @@
-"""Anti-entropy between two replicas: pages of rows are compared by digests, and only the differences are copied."""
+"""Anti-entropy between two replicas: pages of rows are compared by digests, and only the differences are copied.
+
+``source`` is the voter id of the other replica, and ``parts`` has one byte for each partition to compare. A row has a
+state and a *promise*: the lowest epoch that may still write it. A row is *whole* if it is undamaged and has its data.
+The *donors* of a roster may bring states from outside, so with such *outsiders* a majority doesn't know every save.
+"""
 
 from __future__ import annotations
 

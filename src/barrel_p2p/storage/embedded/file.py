@@ -1,5 +1,6 @@
 """The file of one kind on one host. All orders that wait share one transaction, and one flush.
 
+An *order* is one read or write of rows. The *record* is what the host must remember of the roster, such as its votes.
 One transaction runs at a time, in ``sqlite_file.py``. A disk may hang, so a timer watches the transaction's age::
 
     IDLE --begin--> RUNNING --LATE_S--> LATE --HUNG_S--> HUNG        Each returns to IDLE when the disk answers.

@@ -1,4 +1,10 @@
-"""The life of one kind's store on one host: bootstrapping the roster, catching up, and handing the states over."""
+"""The life of one kind's store on one host: bootstrapping the roster, catching up, and handing the states over.
+
+The *roster* lists the *voters*: the hosts that hold the states. It changes in numbered *steps*, in which the ``next``
+voters copy from the ``present`` ones and then replace them. A ``former`` voter has no vote, but still holds a partition
+that can't be copied. A host is *in step* if it knows the same step as this host. *Unmerged* states come from outside
+the roster, and the voters have not copied them yet.
+"""
 
 from __future__ import annotations
 
@@ -39,6 +45,9 @@ class _Stall(Struct, frozen=True):
 class KindStore:
     """The embedded store of one kind.
 
+    ``machine.record.roster`` is the latest roster that this host knows. ``machine.roster`` is the same, but None until
+    a roster that this host has bootstrapped may be used.
+
     Args:
         changed: Called when ``is_ready`` or ``holds_saved_states`` may have changed.
     """
@@ -72,7 +81,7 @@ class KindStore:
     def is_ready(self) -> bool:
         """Whether this host has caught up, so that another one may stop."""
         machine = self.machine
-        if machine.is_sure and not machine.record.has_saved:
+        if machine.is_sure and not machine.record.has_saved:  # A majority knows of no save, so nothing needs copying.
             return self._context.name not in self.driver.awaited_voters()
         has_joined = machine.roster is not None if has_ephemeral_name(self._context.name) else machine.is_voter()
         return has_joined and not self.driver.awaited_hosts() and self.repair.is_current()
@@ -173,10 +182,10 @@ class KindStore:
         """Whether the roster goes on without this host, and its living voters have that on their disks."""
         record = self.machine.record
         peers = self.machine.peers
-        if (roster := record.roster) is None:
+        if (roster := record.roster) is None:  # Wait only if a host stays that can take our unmerged states.
             stays = any(not status.leaves for status in peers.statuses.values())
             return not (stays and record.has_unmerged_states and record.has_saved)
-        if plan.keeps_vote(roster, peers, record.voter_id):
+        if plan.keeps_vote(roster, peers, record.voter_id):  # One of three stays a voter. The others only copy from it.
             return not self.machine.owes_hand_over
         if record.has_unmerged_states or any(record.voter_id in side.voter_ids() for side in roster.sides()):
             return False
@@ -184,11 +193,12 @@ class KindStore:
         return all(voter_id in stored for voter_id in roster.present.voter_ids() if voter_id in peers.names)
 
     def _leave_timeout_s(self, roster: Roster) -> float:
+        """How long to wait without progress. It is 0 if waiting can't help."""
         peers = self.machine.peers
-        if not plan.can_step(roster, peers.living(roster)):
+        if not plan.can_step(roster, peers.living(roster)):  # Too few voters are alive to agree on a change.
             return 0.0
         if peers.unheard() or not all(status.leaves for status in peers.statuses.values()):
-            return LEAVE_S
+            return LEAVE_S  # A host may stay. Otherwise only a new host could take the states.
         may_come = set(self._members.python_members()) - peers.statuses.keys()
         is_deployed = self._context.options.ready_file is not None  # an orchestrator may be starting the successor
         return SUCCESSOR_S if self.has_saved and (may_come or is_deployed) else 0.0

@@ -1,6 +1,8 @@
 """Requests to the replicas of a key, each until a majority has answered. This machine batches, repeats and counts.
 
-All requests of a round are made under one step of the roster. When the step changes, the round begins again.
+A *round* is one such request. The *roster* names the *group* of replicas of each partition, and changes in numbered
+*steps*. During a change a partition may have two groups, and a round needs a majority of each. All requests of a round
+are made under one step. When the step changes, the round begins again.
 """
 
 from __future__ import annotations

@@ -1,5 +1,10 @@
 """Reads and writes the rows of one transaction, and notices their damage. The statements run without the GIL.
 
+A row has a key, a state with its version, and a *promise*: the lowest epoch that may still write it. A key without a
+row has the *floor* as its promise. ``sum`` is the checksum of the state, and ``seal`` covers the key, the version, the
+ancestry and ``sum``. The indexes ``keys`` and ``spare_keys`` are equal, so each checks the other. The first byte of a
+key is its partition, and ``parts`` has one byte for each wanted partition.
+
 Changes are collected, and go to the disk in one script with the next read or with the commit.
 
 A damaged row keeps its promise and its version if only its state is damaged. Otherwise it has ``NO_VERSION``, and
@@ -39,6 +44,7 @@ _LOAD: Final = f"""SELECT ?1, is_indexed AND id IS ?1, {_HEAD},
         SELECT rowid AS place, 1 AS is_indexed FROM states INDEXED BY keys WHERE id = ?1
         UNION ALL SELECT rowid, 0 FROM states INDEXED BY spare_keys WHERE id = ?1 LIMIT 1
     ) LEFT JOIN states ON states.rowid = place"""
+# ?1 key, ?2 promise, ?3 version, ?4 ancestry, ?5 sum, ?6 seal, ?7 state. A version ends with the id of its roster.
 _UPDATE: Final = (
     "UPDATE states SET promise = ?2, promise_copy = ?2, version = ?3, ancestry = ?4, sum = ?5, seal = ?6, data = ?7 "
     f"WHERE {_THIS_ROW}"
@@ -48,6 +54,7 @@ _UPDATE_IF_USUAL: Final = (
     f"{_UPDATE} AND promise <= ?2 AND promise = promise_copy AND version < ?3 "
     f"AND (substr(version, -8) = substr(?3, -8) OR (octet_length(data) = 0 AND sum != {DAMAGED}))"
 )
+# ?1 lowest key, ?2 highest key, ?3 last key of the previous page, ?4 partitions, ?5 number of rows.
 _RANGE: Final = "WHERE id >= ?1 AND id <= ?2 AND id != ?3 AND instr(?4, substr(id, 1, 1)) ORDER BY id LIMIT ?5"
 _PLACES: Final = f"SELECT rowid AS place, id AS key FROM states INDEXED BY keys {_RANGE}"
 _SPARE_KEYS: Final = f"SELECT rowid AS place, id AS key FROM states INDEXED BY spare_keys {_RANGE}"
@@ -142,7 +149,7 @@ class Rows:
         return tuple(self._head(key, *head) for _, key, _, *head in found)
 
     async def digests(self, after: bytes, parts: bytes) -> tuple[Row, ...]:
-        """Return the last key and the digest of each of the next pages."""
+        """Return a ``Row`` for each of the next pages. Its key is the page's last key, and its data is the digest."""
         pages: list[Row] = []
         count = PAGE
         while count == PAGE and len(pages) < DIGESTS:
@@ -164,7 +171,7 @@ class Rows:
         return tuple(page for page, digest in zip(pages, digests, strict=True) if digest != page.data)
 
     async def find_empty(self, after: bytes, parts: bytes) -> tuple[Row, ...]:
-        """Look through the next pages. Return their rows without a state, and then the last key that was examined."""
+        """Return the rows without a state in the next pages. A final ``Row`` only names the last key examined."""
         bounds = [_bounds(after, parts, DIGESTS * PAGE)]
         found, span = await self._query_both(_EMPTY, _SPAN, bounds)
         count, last = span[0]
@@ -180,6 +187,7 @@ class Rows:
         return (*whole, Row(last))
 
     async def due(self, asked: Due) -> tuple[Row, ...]:
+        """Return a page of due keys. Each ``Row`` has its due time in place of the promise."""
         since = asked.after_ms.to_bytes(8)
         until = asked.until_ms.to_bytes(8)
         found = await self.select(_DUE, since, asked.after, until, asked.parts)

@@ -1,4 +1,8 @@
-"""Runs the transactions of ``file.py`` in SQLite. It opens the file, and repairs or replaces a corrupt one."""
+"""Runs the transactions of ``file.py`` in SQLite. It opens the file, and repairs or replaces a corrupt one.
+
+A transaction performs *orders* (reads and writes of rows), and may store the host's *record* of the roster. If SQLite
+reports corruption, the indexes are rebuilt first. A host whose file is replaced begins as a new voter.
+"""
 
 from __future__ import annotations
 
@@ -66,7 +70,7 @@ class SqliteFile:
             self._outdated[record.serial] = record.sets_aside
 
     async def transact(self, record: Persist | None, orders: Sequence[Order], is_spare: Callable[[], bool]) -> Result:
-        """Store a record and perform orders. A file beyond repair is kept for reads, unless it is spare."""
+        """Store a record and perform orders. A file beyond repair still serves reads, unless other voters can."""
         result = await self._attempt(record, orders)
         if result.error is not None and self._store is not None and self._store.is_in_doubt:
             with suppress(StoreError):  # A flush has failed. The file must be marked, in case of a crash.
@@ -136,7 +140,7 @@ class SqliteFile:
             await self._worker.run(store.checkpoint)
         if writes and store.needs_recovery:
             await self._worker.run(store.recover)
-        if writes and store.is_rationed:
+        if writes and store.is_rationed:  # The disk is nearly full.
             await self._worker.run(partial(store.ration, adds=any(map(adds_data, orders))))
         if writes and store.presence.is_stale:
             await self._worker.run(store.presence.refresh)

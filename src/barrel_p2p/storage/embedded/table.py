@@ -1,4 +1,10 @@
-"""The rules by which a replica changes its rows. They run on the event loop."""
+"""The rules by which a replica changes its rows. They run on the event loop.
+
+A replica is a Paxos acceptor. A row's *promise* is the lowest epoch that may still write it, and a key without a row
+has the *floor* as its promise. Of two states, the greater version wins. If the winner doesn't descend from the loser,
+the key has had two *histories*, and the loser is kept in the table ``discarded``. A row is *unknown* if damage has
+destroyed its version.
+"""
 
 from __future__ import annotations
 
@@ -54,6 +60,7 @@ _PAGED: Final = (List, Copy, Digest, Due, Differ, FindEmpty, *_WITH_ROWS)
 class Batch:
     """Performs orders that share a transaction.
 
+    A *script* is one trip to the disk's thread. A write is *usual* if SQL alone can check it, without a read.
     Usual writes and promises for new keys take one script, and so do reads. Orders that write after reading take two.
 
     Attributes:
@@ -205,6 +212,7 @@ class Batch:
         return Reply(True, tuple(self.rows.heads[row.key] for row in order.rows))
 
     async def _compare(self, theirs: Row) -> bool:
+        """Return whether the data of their row is needed here. Otherwise take over only its promise."""
         ours = self.rows.heads[theirs.key]
         if _replaces(theirs, ours) or await self._loses_history(ours, theirs):
             return True
@@ -262,6 +270,7 @@ class Batch:
         return True
 
     async def _loses_history(self, winner: Row, loser: Row) -> bool:
+        """Whether ``loser`` has a state of another history than ``winner``. For ended rosters, see ``schema``."""
         if not loser.size or is_unknown(winner) or versions.descends(winner.version, winner.ancestry, loser.version):
             return False
         origin = versions.origin(winner.version, winner.ancestry)

@@ -1,4 +1,7 @@
-"""Group commit: the requests that arrive while a statement runs share the next statement."""
+"""Group commit: the requests that arrive while a statement runs share the next statement.
+
+An ``Outage`` puts a batch back into its queue. A ``Refusal`` splits the batch until the request at fault is alone.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,13 @@
 """The roster as one host keeps it: bootstrapping, joining, voting and leaving. ``internals/roster.md`` has the reasons.
 
+The *roster* lists the *voters*, which hold the states of a kind. They choose each *step* of it by Paxos. Hosts tell
+each other their ``Status`` in hellos. After each event, ``_settle`` learns from these statuses, and may propose the
+next step (the *wish*).
+
 A host replaces its roster by a new one, of which it is the only voter, in three cases. An operator gives up on the
 missing voters; the program has asked to serve in a partition; or the only other voter has ended, see ``_is_survivor``.
-When two rosters meet, the hosts of the lower one join the higher one and bring their states.
+When two rosters meet, the hosts of the lower one join the higher one as *donors*. Their states are *unmerged* until
+the voters have copied them. A *sweep* is a step in which the rows of deleted keys are removed.
 """
 
 from __future__ import annotations
@@ -375,6 +380,7 @@ class RosterMachine(TableMachine[events.Event, events.Action]):
             self.is_sure = is_majority(stored, roster.present.voter_ids()) or any(status.is_sure for status in same)
 
     def _is_the_copy(self, other: str) -> bool:
+        """Whether this host gives up the voter id that ``other`` has too. The host that the roster names keeps it."""
         voters = () if self.record.roster is None else self.record.roster.voters()
         if Voter(self.record.voter_id, other) in voters:
             return True

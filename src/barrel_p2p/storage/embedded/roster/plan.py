@@ -1,5 +1,9 @@
 """Chooses the next change of the roster that a voter proposes.
 
+A change has two steps: ``begin_change`` names the next voters, and ``end_change`` makes them the present ones once they
+have copied the states. A *group* is the replicas of one partition. A *stranded* partition has too few of them left to
+be copied. A *donor* has states that all next voters must copy.
+
 Safety needs only ``_groups_to_fill`` and its use. All other rules serve availability.
 """
 
@@ -99,7 +103,7 @@ def hand_over(roster: Roster, voter_id: int) -> Roster:
 
 
 def sweep(roster: Roster, floor: int) -> Roster | None:
-    """Raise the floor for a collection."""
+    """Raise the floor, which is the promise of all keys without a row. Rows of deleted keys can then be removed."""
     if floor <= roster.floor:
         return None
     number = roster.number + 1
