@@ -1,5 +1,8 @@
 """Brings the past rows of a map's version vector to the nodes that lack them.
 
+The vector has a row for each writer, with the *span* of its stamps that a copy has seen. A row is *past* when its
+writer has long been silent, and *recent* until then. A *round* is one comparison of two copies.
+
 Between nodes with ``Feature.PAST_ROWS``, a round carries ``{abridged, Checksum, Vector}``. The vector has only the
 recent rows and the receiver's own row. The checksum stands for the past rows. If the copies are equal and the checksums
 are not, each side asks::

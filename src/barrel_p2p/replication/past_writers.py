@@ -1,5 +1,9 @@
 """Decides which rows in the version vector of a map are past, and when the row of a client ends.
 
+The vector has a *row* for each writer: its last sign of life, and the *span* of its stamps that this copy has seen.
+Rows that no longer change are archived, so that they needn't be sent regularly. A *past* row goes only to nodes that
+lack it, and an *unshared* row stays here. The *hard horizon* is the stamp below which all tombstones are collected.
+
 ==========================================  ======================================================================
 the row of                                  becomes
 ==========================================  ======================================================================
@@ -76,6 +80,10 @@ class PastWriters:
             self._end_or_retain(due, hard)
 
     def _end_or_retain(self, clients: dict[Atom, int], hard: int) -> None:
+        """Retain a client if a member that is away may return with its values. End the rows of the other clients.
+
+        Such a member was last heard between the client's first write and its last value, give or take ``ttl``.
+        """
         seen = self._seen
         beginnings = {node: (span[0] or heard) - self._ttl for node, span, heard in seen.rows(clients)}
         candidates = seen.rows(seen.heard_since(min(beginnings.values())))
