@@ -1,13 +1,14 @@
 """Opens and ends the copies of one node: those of maps, of reminders, and of a program's own CRDTs.
 
-A copy delivers its writes when it is closed, or its node stops. ``hand_over.py`` finds a taker.
+A *copy* is this node's replica of such a state. It *owes* the writes that no other node is known to have. It delivers
+them when it is closed, or its node stops. ``hand_over.py`` finds a node that takes them.
 
 ``close`` can't wait. So the copy is closed for the program at once, and its replica *lingers* until the delivery has
 ended. A copy that is opened again meanwhile needs the replica's name. It ends the delivery, and inherits the writes.
 
 A delivery that fails logs a warning. The end of the program also raises an error if the writes exist nowhere else:
 
-- ``FlushError`` in a client, whose files end with it. For a map it wants a member's *receipt*, as ``flush`` does.
+- ``FlushError`` in a client, whose files end with it. For a map it wants a member's confirmation, a *receipt*.
 - ``NotConnected`` in a member that has never found its cluster, unless its file has the writes, or it may be the first.
 
 Any other member keeps the writes in its file, or was a part of its cluster, where a state ends with its last copy.

@@ -130,7 +130,7 @@ class Replica(Generic[StateT]):
             self._on_close(self.name)
 
     def _as_copy(self) -> Copy:
-        """The program may save the state itself."""
+        """The storage is unknown, because the program may save the state itself."""
         end = partial(self._replication.close, self._tag)
         return Copy(self._replica, "replica", self.name, Storage.UNKNOWN, end, lambda _: self._guarded.last_state)
 

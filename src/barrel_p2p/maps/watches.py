@@ -1,4 +1,7 @@
-"""The watches of one replicated map."""
+"""The watches of one replicated map. Each has a *feed*, from which its reader takes the next item when it is ready.
+
+A slow reader therefore gets only the latest value of a key.
+"""
 
 from __future__ import annotations
 
