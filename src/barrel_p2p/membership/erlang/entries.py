@@ -1,7 +1,8 @@
 """Lets Erlang nodes forget the entries of a dead Erlang node, and gives these entries back when that node returns.
 
-The Erlang library drops a node's services and candidates only when it loses that node as a neighbour. A tombstone would
-be final, because an Erlang node never writes an entry again. So this node casts ``remove_node``, which leaves no trace.
+The Erlang library drops a node's *entries*, its services and its candidates in elections, only when it loses that
+node as a neighbour. A tombstone would be final, because an Erlang node never writes an entry again. So this node casts
+``remove_node``, which leaves no trace.
 
 Only this node may be cut off from the owner. So an Erlang node is told only once the owner's lease has ended there too.
 
@@ -152,7 +153,7 @@ class ErlangEntries:
         return has_repeated and has_restored and has_removed
 
     def _repeat_tombstones(self, member: Atom, copy: _Copy) -> bool:
-        """The entries that a dead Python node still has get their tombstones from the ``Reaper``, so wait for those."""
+        """Return whether all are sent. Those of a dead Python node wait until the ``Reaper`` has made them."""
         hidden = self._entries.hidden_nodes() if copy.ended else []
         unreaped = [node for node in hidden if node in copy.ended and self._table[node].library == "python"]
         due = copy.ended.keys() - unreaped
@@ -163,7 +164,7 @@ class ErlangEntries:
         return not unreaped
 
     def _restore_living(self, member: Atom, copy: _Copy) -> bool:
-        """Entries stay hidden until their node has said that they are not those of a former incarnation."""
+        """Return whether all are sent. Entries stay hidden until their node says that they are still current."""
         owners = [peer.name for peer in self._table if peer.runs_erlang and peer.name != member]
         for owner in owners:
             if owner not in copy.restored and not self._entries.is_hidden(owner):
@@ -180,6 +181,7 @@ class ErlangEntries:
             self._cast(member, (MERGE_REMOTE, delta))
 
     async def _remove_dead(self, member: Atom) -> bool:
+        """Return whether the member agrees about all dead owners, and so was told to forget them."""
         if not self._dead_owners():
             return True
         living = await self._context.rpc(member, "barrel_p2p", "members", [], None)

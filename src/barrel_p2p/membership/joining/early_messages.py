@@ -154,7 +154,7 @@ class EarlyMessages(NodeService):
         self._timers.ensure("expiry", KEEP_S, self._expire)
 
     def release(self, destination: Hashable, *arguments: Any) -> None:
-        """Send the messages to a destination."""
+        """Send the messages to a destination. For casts, ``arguments`` is the pid of the receiver."""
         leaving = [self._take(number) for number in list(self._by_destination.get(destination, ()))]
         for kept in leaving:
             if kept.on_end is not None:

@@ -23,7 +23,7 @@ that a name has no records holds nobody up.
 A *seed* has no contact but itself. It remembers its latest neighbours, and looks for them after a restart. It waits
 for one dial of each, whatever the outcome: nobody else could begin the cluster.
 
-A seed may know its former members only by its pins (see ``migrations.former_members``). Their ports are guesses, so a
+An upgraded seed may know its former members only by their pinned keys, its *pins*. Their ports are guesses, so a
 failed dial proves nothing. The seed therefore waits, for a limited time, until one of them is a member: either a dial
 succeeds, or that node tries its contact again.
 """
@@ -57,7 +57,12 @@ MAX_PINNED: Final = 16 * MAX_DIALS  # The most pinned peers that an upgraded see
 
 
 class _Contact(Struct):
-    """A contact or a former member. It is ``outside`` while it answers, and ``not_joining`` after ``JOIN_TIMEOUT``."""
+    """A contact or a former member.
+
+    ``state`` begins as ``unknown``. A failed dial sets its ``Failure``, an answer ``outside``, and a lease ``member``.
+    A contact that is still outside after ``JOIN_TIMEOUT`` becomes ``not_joining``. Each round of dials takes the
+    ``step`` of a missing contact from ``due`` to ``dialling``, to ``to_link`` if it answers, and to ``done``.
+    """
 
     address: Address | None = None
     state: Literal["unknown", "outside", "not_joining", "member"] | Failure = "unknown"
