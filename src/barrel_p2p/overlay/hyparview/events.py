@@ -1,7 +1,8 @@
 """The events, actions and messages of ``HyParView``. Peers are node names.
 
-The messages are those of the Erlang library without their sender, which is always the peer at the other end of the
-channel.
+The *active view* has a node's few neighbours. A *leaf* is a further neighbour, a client or a silent member, on which
+nobody relies. The messages are those of the Erlang library without their sender, which is always the peer at the other
+end of the channel.
 """
 
 from __future__ import annotations
