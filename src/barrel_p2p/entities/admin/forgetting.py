@@ -1,4 +1,8 @@
-"""The hosts of the embedded store as an operator sees them, and giving up on the missing ones."""
+"""The hosts of the embedded store as an operator sees them, and giving up on the missing ones.
+
+The *roster* lists the *voters*: the hosts that hold the states of a kind. Forgetting loses nothing if the living voters
+can still change the roster. Otherwise this host begins a new roster, and the operator must accept the loss.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,8 @@
 """Tells entities which stored replies they may forget, as the acknowledgements of RIFL do (Lee and others, SOSP 2015).
 
+A *ticket* names one caller's use of a reply. A reply is *pinned* for a caller's retries, or *held* for a reminder that
+may run again. Holds are released and renewed by messages that the host must confirm.
+
 The next call to a key carries its waiting tickets. The remaining tickets go to the key's host, in one message for many
 keys. The host changes the record itself. So an acknowledgement starts no entity, and waits in no mailbox.
 """

@@ -1,5 +1,8 @@
 """Finds an external id among the segments of a key, and adds segments. Read ``record.segments`` first.
 
+An *external* id is a ``request_id`` of the program. A *segment* is a row with older replies to such ids, and with an
+*index* of ids. A *chain* links the indexes, the newest first.
+
 A process reads the indexes once, and keeps eight bytes for each id. After that a new id costs no read, and a retry
 costs one. A new segment takes over the latest indexes as a binary counter carries. So a key has few indexes, and each
 id is written only a few times.

@@ -1,5 +1,8 @@
 """Renews and releases the replies that other keys hold for the runs of this host's entities.
 
+A *run* is one execution of a reminder. After a crash it repeats its atomic calls, so their callees *hold* the replies
+until it has ended for good. A release may leave a *guard*: the seconds for which a late copy of the call may arrive.
+
 The record of an entity lists these holds. The list is part of the writes that a run makes anyway, including the write
 that ends it. It is removed only after the other keys have stored the release. Until then the record is due, as for a
 reminder. So a stop or a crash only delays a release, and the next owner needs no process for it.

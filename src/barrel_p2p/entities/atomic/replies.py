@@ -1,5 +1,6 @@
 """Which replies a record keeps: those that are pinned, and those of the latest external ids.
 
+An *external* id is one that the program has chosen. Several callers may share it, so each has a *ticket*.
 A reply is *pinned* until its callers have acknowledged it, or can't retry any more. That time is counted on the
 monotonic clock of the process, and begins again in the next process. The wall clock only ends it an hour later, so
 hosts may disagree by that much.

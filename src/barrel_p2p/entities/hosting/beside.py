@@ -2,6 +2,8 @@
 
 Its task counts among the concurrent calls of the server. So a drain waits for it, the entity isn't idle meanwhile, and
 the end of the process cancels it.
+
+The process calls ``start``. The ``work`` that it passes reaches the program's handler through ``call_handler``.
 """
 
 from __future__ import annotations
@@ -45,7 +47,8 @@ async def _run(loop: ServerLoop, call: Call, work: Callable[[], Awaitable[Any]])
 def _finish(loop: ServerLoop, call: Call, task: asyncio.Task[Any]) -> None:
     assert loop.methods is not None
     del loop.methods.running[task]
-    if task.cancelled() or task.exception() is not None or _is_ending(loop):  # The event loop has got a ``SystemExit``.
+    # An interrupted run and an ending process answer nothing. Only the likes of ``SystemExit`` get past ``_run``.
+    if task.cancelled() or task.exception() is not None or _is_ending(loop):
         return
     result = task.result()
     if isinstance(result, Stop):
@@ -55,7 +58,7 @@ def _finish(loop: ServerLoop, call: Call, task: asyncio.Task[Any]) -> None:
 
 
 async def call_handler(loop: ServerLoop, *arguments: Any) -> Any:
-    """Call ``handle_reminder`` in that task, with the outcomes of ``ServerLoop._callback``."""
+    """Call ``handle_reminder`` in the task of ``start``. Return a refusal or ``Stop``. A crash raises ``Stop``."""
     function = loop.server.handle_reminder
     cancels = cancels_of(loop.process)
     try:

@@ -22,8 +22,8 @@ as *leaving*: it owns nothing, but the others wait for what it still runs.
 its questions unanswered for a whole lease, in this view and in later ones, until it hears the peer again. The peer may
 then still run a key that starts here. The store keeps both from saving.
 
-**Cordoned hosts** (``cordon``) count as leaving, until they return. Nobody waits for a peer behind a path that is
-known to be broken, unless there is a quorum.
+**Cordoned hosts** are cut off from other hosts or from their store. They count as leaving, until they return. Nobody
+waits for a peer behind a path that is known to be broken, unless there is a quorum.
 
 **Quorum.** With ``quorum=3``, a host serves only while two others support it. Each answer to a question of a host is a
 promise to keep that host in the view for the length of a lease. ``MajorityLease`` counts the promises. Any view without

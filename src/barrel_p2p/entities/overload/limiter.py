@@ -1,5 +1,6 @@
 """Limits the calls that one node has in flight. A call that waits here is not encoded, monitored or looked up yet.
 
+A *throttle* has a limited number of *permits* for one target, and a queue for the calls that have none.
 A call passes two throttles: that of its host, and then that of its key. It holds no permit while it waits, so a hot key
 takes few permits of its host.
 

@@ -9,6 +9,8 @@ after a host's limit was last lowered, it recovers with any answer that isn't sl
 A call is cheapest to reject when it arrives. So an overloaded throttle keeps its queue short, as CoDel does (Nichols
 and Jacobson, 2012): it admits only calls that it expects to send within ``QUEUE_FRACTION`` of their timeout.
 
+A *probe* is a request without work that passes the target's queues. The calls that it overtakes are in no queue.
+
 The time between two answers is a service time only while calls wait here. Otherwise the target may have been idle.
 """
 

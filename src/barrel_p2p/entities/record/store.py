@@ -107,7 +107,7 @@ class StateStore:
     async def _get_ready(self, check: StoreCheck) -> None:
         """A host with a wrong URL, password or role must not become ready, or a rolling update would go on.
 
-        The mark comes last, so that such an update can be rolled back.
+        The mark (the file that ties this host to the store) comes last, so that such an update can be rolled back.
         """
         await check.run()
         while not await self.answers(0, None):

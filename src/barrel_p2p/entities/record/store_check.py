@@ -1,8 +1,11 @@
 """Makes sure that a named store is the one that has the states of a kind. Any other store would start keys empty.
 
-A host has three kinds of evidence: the identity in its mark, the states on its own disk, and what the other hosts have
-registered. A host that has *settled* on a store compares itself only with other settled hosts. So a newcomer with a
-wrong URL doesn't stop the cluster.
+A host has three kinds of evidence: the states on its own disk, what the other hosts have registered, and its *mark*.
+That file has the identity of the store that it used last.
+
+Its stage goes from ``UNMOVED`` to ``CHECKING`` when the store has all keys of its disk, and to ``SETTLED`` when no
+other host objects. A host whose mark has an identity is settled at once. A settled host compares itself only with other
+settled hosts. So a newcomer with a wrong URL doesn't stop the cluster.
 """
 
 from __future__ import annotations

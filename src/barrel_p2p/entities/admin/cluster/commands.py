@@ -104,7 +104,7 @@ class _Releasing(PartObserver):
 async def back_up(
     admin: StateAdmin, node: Atom, target: Place, progress: Progress, *, overwrite: bool, without: Collection[str] = ()
 ) -> None:
-    """``without`` names kinds and maps that are left out. After a doubt, a new file is written, and this raises."""
+    """``without`` names kinds and maps to leave out. If data may be missing, this raises, but may write a new file."""
     what = "a cluster. To replace it, pass --overwrite"
     async with files.writing(admin.context, target, archive.is_archive, what, overwrite=overwrite) as out:
         cluster = await survey(admin, node, accepts_lone=True)

@@ -124,6 +124,7 @@ class Member:
         )
 
     def _runners(self) -> set[str]:
+        """The nodes on which a reminder may run: hosts of entities, and nodes with a function or a subscriber."""
         registry, prefix = self._registry, f"{ENTITIES}:"
         kinds = [name.removeprefix(prefix) for name in registry.internal_names(prefix)]
         nodes = [node for kind in kinds for node in self._entities.table.living(kind)]
