@@ -1,7 +1,9 @@
 """Counts the attempts of functions and schedules in the map of reminders. ``attempts`` has the rules.
 
+A node writes a *marker* before each run. A node that is to repeat the run and finds that marker counts a *crash*.
+
 A reminder's own entry can't change without a race against ``cancel``, and Erlang nodes share its form. So the counts
-are further entries, which are parked, and which no release runs:
+are further entries, which no release runs. They are *parked*: their times are 200 years late.
 
 ==========================  ================================================  =======================================
 key                         payload                                           end

@@ -116,6 +116,7 @@ class RemindersService(NodeService):
         await self._write(key, None)
 
     async def _write(self, key: Any, value: Any) -> bool:
+        """Write as ``_store`` does, with the same result. A client asks a member to do it."""
         codec = self._context.codec
         key, value = codec.decode(codec.encode((key, value)))
         self._check_running()
