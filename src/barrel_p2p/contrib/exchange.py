@@ -1,4 +1,4 @@
-"""The process that holds the channels and groups of one OS process. All its methods run on the node's event loop.
+"""An *exchange* holds the channels and groups of one OS process. It is a process, and runs on the node's event loop.
 
 Everything travels by publish/subscribe, so the messages of one sender keep their order across channels and groups.
 

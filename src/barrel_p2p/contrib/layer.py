@@ -1,7 +1,7 @@
 """Channels and groups for callers on any event loop. Both adapters are built on them.
 
 The node has a thread of its own. ``async_to_sync`` makes a new event loop for each call, and Django has no lifespan in
-which a node could start.
+which a node could start. The *exchange* is the process on that node which holds the messages and the groups.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class Layer:
         self._latest: Exchange | None = None
         self._joined: dict[int, Exchange] = {}  # by OS process, because a forked child needs its own
         self._starts: dict[int, Future[Exchange]] = {}  # under way, also by OS process
-        self._unpaced: dict[str, int] = {}
+        self._unpaced: dict[str, int] = {}  # The messages to each group since its senders last waited.
         self._turns: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
         self._may_be_alone = False  # It has readers of its own, or it has warned.
         _layers.add(self)

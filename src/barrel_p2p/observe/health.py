@@ -1,4 +1,7 @@
-"""The problems of a whole cluster, and the load of each kind over time. Both views begin with them."""
+"""The problems of a whole cluster, and the load of each kind over time. The terminal and the page show them.
+
+A ``Cluster`` is one poll, with a snapshot of each node that has answered. Rates compare ``now`` with ``before``.
+"""
 
 from __future__ import annotations
 

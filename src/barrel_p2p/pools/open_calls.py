@@ -2,7 +2,7 @@
 
 A call is *young* at first, which costs one entry in a dict. If it stays open for a whole tick, it becomes *slow*: its
 instance learns its deadline, and says whether it waits. ``Moves`` then looks for a free instance, and ``Silence``
-watches the node.
+watches the node. The caller sends a *want* to other instances, and withdraws the waiting call when one says ``FREE``.
 """
 
 from __future__ import annotations
