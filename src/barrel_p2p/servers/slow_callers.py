@@ -1,4 +1,8 @@
-"""The calls that a server defers, because its replies to their node fill the channel. Other nodes are served."""
+"""The calls that a server defers, because its replies to their node fill the channel. Other nodes are served.
+
+The *gate* of a channel is closed while the channel is busy. The calls of its node then wait here in *lanes*, and begin
+oldest first once it opens. Only a pool has *late* calls: these can't meet their deadlines, and go last.
+"""
 
 from __future__ import annotations
 
@@ -78,6 +82,7 @@ class SlowCallers:
                 del self._times[node]
 
     def holds(self, call: Call) -> bool:
+        """Whether a call must wait: behind its lane, at a closed gate unless it is a cast, or because it is late."""
         lane = self._lane_of(call)
         node, _ = lane
         _, tag = call.message[1]
