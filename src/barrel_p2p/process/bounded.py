@@ -58,6 +58,8 @@ class BoundedProcess(Process):
     Attributes:
         shed: Gets each message that is turned away. Only entities have it.
         on_overflow_end: Callbacks for the moment when ``overflows`` becomes false.
+        gate: Suspends the senders while the mailbox is full.
+        selective: The number of selective receives under way. A call of this process counts as one.
         admit: Gets each message of another node, with the name of that node, and returns what goes into the mailbox.
             None drops the message. The node's own services use it.
     """
@@ -126,7 +128,7 @@ class BoundedProcess(Process):
         return self._backlog_bytes >= MAX_BYTES and not self._is_shedding and self.full
 
     def put(self, message: Any, source: Atom | None = None, on_drop: OnDrop | None = None) -> Gate | None:
-        """``on_drop`` is called if ``drop`` discards the message, now or after the next turns of the process."""
+        """Return the gate that suspends the sender, if any. ``on_drop`` hears if the message is dropped, even later."""
         size = 0
         if source is not None:
             size = weight_of(message)

@@ -1,5 +1,9 @@
 """The calls and streams that wait for a busy channel. They hold up neither their processes nor work for other nodes.
 
+A channel's *gate* closes when a message finds the channel *busy*, and opens when it has drained. Above half of its hard
+limit, the channel is also *congested*. ``holds`` says which requests must wait. Each gets a *round* from its sender's
+backlog, by fair queuing, and the lowest round goes first. A *turn* is one large request, or ``TURN`` short ones.
+
 Two large requests may fill a channel, so to wake all waiters at each opening would take quadratic time. A queue wakes
 one turn's worth, and twice as many in each further turn of the event loop, until the gate closes again.
 """
@@ -101,14 +105,14 @@ class SendQueue:
         #: An rpc and a call from outside of any process suspend nobody, so they wait only for a congested channel.
         self._fillers: Final[set[Pid]] = set()
         self._overdue: Final[dict[Pid, _Overdue]] = {}
-        self._room = 0
+        self._room = 0  # bytes left below the hard limit
         self._queued = 0
         self._backlogs: Final[dict[Sender, SenderQueue]] = {}
         self._heap: list[_Waiter] = []
         self._tickets: Final = itertools.count()
-        self._round = 0
+        self._round = 0  # the highest one that has been served
         self._length = 0
-        self._returns = 0
+        self._returns = 0  # how often a woken waiter had to queue again
         self._next_wake: asyncio.Handle | None = None
 
     # --- who has filled the channel -----------------------------------------------------------------------------------
