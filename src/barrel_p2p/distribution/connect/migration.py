@@ -270,7 +270,7 @@ class HostFollower(PeerListener):
         self._tell_watchers()
         for channel in self._connections.channels.values():
             connection, route = quic(channel), self._routes[channel]
-            if connection.is_pinned or not route.began_at_source:
+            if connection.is_pinned or not route.began_at_source:  # The program or the peer has chosen this path.
                 continue
             local = connection.local_address[0]
             last_move = (route.left, route.source)
