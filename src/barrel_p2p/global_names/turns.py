@@ -1,8 +1,8 @@
 """Coordinates the ``trans`` blocks within one process, because the nodes can't tell its tasks apart.
 
-Blocks whose requester is their process's own pid take turns, because that requester names no task. Any other requester
-is the program's choice of who shares the lock, as in OTP. A block that begins inside an open block of its lock shares
-that block's turn, whether it runs in the same task or in one that started there.
+A lock is ``(resource, requester)``, and the nodes let all callers with one requester share it, as in OTP. But if the
+requester is the process's own pid, it names no task. So such blocks take *turns*. A block that begins inside an open
+block of its lock shares that block's turn, whether it runs in the same task or in one that started there.
 
 Invariant: a turn lasts until all blocks that share it have ended, and its end frees the lock. So a task that outlives
 the block which started it is never left without the lock.

@@ -4,7 +4,8 @@
 
     {request, Number, Request}  {reply, Number, Reply}
 
-The request ``{via, Node, Request}`` asks a neighbour to go around a silent path.
+The direct path to a node is *silent* after a failed ping or dial, although the node may live. The request
+``{via, Node, Request}`` asks a neighbour to go around such a path.
 
 A ``call`` would wait for the net tick of a dead host, and would start a process for each step of a wave.
 """
