@@ -1,8 +1,8 @@
 """One scope of OTP's ``pg``, as one node takes part in it.
 
-Each node of a scope has a process that is registered under the name of the scope. These processes tell each other which
-processes of their own nodes are in which groups. Nobody passes on what others said. So each node sees the members on
-the nodes that it is connected to.
+A *scope* is an independent set of groups. Each of its nodes has a process that is registered under its name. These
+processes tell each other which processes of their own nodes are in which groups. Nobody passes on what others said. So
+each node sees the members on the nodes that it is connected to.
 
 ==========  ============================================================================================
 discover    "I am here": to every node that connects. The answer is ``sync``, and ``discover`` to a newcomer
@@ -77,7 +77,7 @@ class _Group(Struct):
 
 class _Peer(Struct):
     scope: Pid
-    told: bool = False  # our members
+    told: bool = False  # It has got our ``sync``.
     groups: dict[Hashable, _Group] = field(default_factory=dict)
     size: int = 0
 

@@ -1,8 +1,9 @@
 """Follows the topics of other nodes, from their interests.
 
-The interest of a node with many topics has only a change. A node that lacks the topics, or has missed a change, asks a
-neighbour for them, and after that the node itself. It gets the missing changes, or else all topics in pieces. Until
-then the other node counts as subscribing to all topics, so nothing is lost.
+An *interest* is a node's versioned list of the *keys*, or hashes, of the topics that it subscribes to. With many topics
+it has only the change since the version before. A node that lacks the topics, or has missed a change, asks a neighbour
+for them, and after that the node itself. It gets the missing changes, or else all topics in pieces. Until then the
+other node counts as subscribing to all topics, so nothing is lost.
 
 A client passes changes on, but asks for topics only once it publishes.
 """

@@ -1,5 +1,8 @@
 """The sending side of publish/subscribe: a queue for each node with subscribers, here called a *reader*.
 
+A *chunk* has consecutive messages of one topic, and a *frame* carries some chunks. The publisher numbers its messages,
+and a reader's *cursor* is the first number that it still needs. A reader is *absent* while its node counts as dead.
+
 The method is Go-Back-N. A chunk stays in the queue until the reader has acknowledged it, and a window limits what is
 under way. A reader that misses a frame says so, and the publisher begins a new *round* at the reader's cursor. A reader
 that is silent gets an empty frame, a *probe*, to which it answers in the same way. So it doesn't matter which way a
@@ -9,9 +12,9 @@ Frames go over the channel to the reader, which is dialled if necessary. There a
 broadcast that names its readers: a topic with more than ``MAX_DIRECT`` readers, and a reader whose path is silent.
 A silent reader may only be busy. So it gets data that way only after it has answered a probe there.
 
-A new interest puts the matching chunks of the ``History`` into the queue. The reader sorts out those from before its
-subscription. An absent reader slows nobody. Its queue keeps a third of the memory, and all that the history has. When
-it returns, that *backlog* doesn't count as congestion, or it would stall the other readers.
+A reader's new topic puts the recent chunks of that topic, from the ``History``, into its queue. The reader sorts out
+those from before its subscription. An absent reader slows nobody. Its queue keeps a third of the memory, and all that
+the history has. When it returns, that *backlog* doesn't count as congestion, or it would stall the other readers.
 
 Readers of different topics share no chunks, so their queues together could fill the memory although each is short. If
 they take half of it, each reader gets an equal share of another quarter. Publishers that wait therefore lose nothing.
@@ -113,7 +116,7 @@ class _Reader(Struct, eq=False):
     tree_route: TreeRoute = "untried"  # the way through the tree, since the path last changed
     cursor: int = 0
     round: int = 0
-    after: int = 0
+    after: int = 0  # the end of the last chunk that was sent in this round
     stalled: int = 0  # ticks without progress
     congested: bool = False
     has_lost: bool = False
@@ -397,6 +400,7 @@ class SendWindow(TableMachine[Event, Action]):
             self._await(held, -1)
 
     def _await(self, held: Held, change: int) -> None:
+        """Add ``change`` to the present readers that hold a chunk. It counts in ``_awaited`` while there is one."""
         self._awaited += held.size * (bool(held.present_holders + change) - bool(held.present_holders))
         held.present_holders += change
 

@@ -1,9 +1,11 @@
 """The messages of publish/subscribe as terms. An incarnation of a node is ``{Name, Creation}``::
 
     {interests, [{Incarnation, Version, TakenAt, Keys | all | many | {Added, Removed}, Border}]}
-    {frame, Incarnation, SentAt, EpochMs, [{Incarnation, Round, After, Version, TakenAt}], [{First, Topic, Times,
-    Data}]} {acks, [{Publisher, Reader, Round, Cursor, Again, Hops}]} {ask, Incarnation, Version}  {piece, Incarnation,
-    Version, TakenAt, Offset, Keys, IsLast}
+    {frame, Incarnation, SentAt, EpochMs,
+        [{Incarnation, Round, After, Version, TakenAt}], [{First, Topic, Times, Data}]}
+    {acks, [{Publisher, Reader, Round, Cursor, Again, Hops}]}
+    {ask, Incarnation, Version}
+    {piece, Incarnation, Version, TakenAt, Offset, Keys, IsLast}
 
 They go to the name ``barrel_p2p_topics``. The first two also travel as broadcasts with that tag. The last two, and
 interests with changes, go only to nodes with ``Feature.TOPIC_CHANGES``.
