@@ -204,7 +204,7 @@ class DurableFile:
         self.database = database
 
     def close(self) -> None:
-        """A failed file keeps its log and its mark, so the next ``open`` writes it anew."""
+        """A failed file keeps its log, and the empty file that marks it. So the next ``open`` writes it anew."""
         with self._checkpointing, self._flushing:
             self._resolve_doubt()
             self._is_closed = True

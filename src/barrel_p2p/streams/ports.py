@@ -1,4 +1,7 @@
-"""The three places where tunnels begin: an exposed server, a forwarded port, and ``Stream.to_socket``."""
+"""Runs *tunnels*, each of which copies between a byte stream and a TCP socket.
+
+The socket leads to an exposed server, comes from a client of a forwarded port, or is made by ``Stream.to_socket``.
+"""
 
 from __future__ import annotations
 
