@@ -1,4 +1,7 @@
-"""The temporary node that every command starts to connect to a running one. Nobody can connect to it."""
+"""The temporary node that every command starts to connect to a running one, its *target*.
+
+Nobody can connect to it, unless it joins the cluster. A *seat* is a directory and a name for one command at a time.
+"""
 
 from __future__ import annotations
 

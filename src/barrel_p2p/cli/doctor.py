@@ -102,6 +102,7 @@ class Examination:
         print(f"our key {self.node.keys.fingerprint}, trust mode {self.node.keys.trust_mode}")
 
     async def _connect(self) -> bool:
+        """Try the addresses in turn, and report each step. Return whether the target is connected."""
         addresses = await self._find()
         for address in addresses:
             self.address = address

@@ -125,7 +125,10 @@ def _sizes(snapshot: Snapshot) -> list[str]:
 
 
 def _table(titles: Sequence[str], rows: list[Row], limit: int, width: int, texts: int = 2) -> list[str]:
-    """Columns as wide as their longest entry, with numbers on the right. Rows past the limit are counted."""
+    """Columns as wide as their longest entry, with numbers on the right. Rows past the limit are counted.
+
+    The first ``texts`` columns have names, which are cut if the table is wider than ``width``.
+    """
     shown = [tuple(titles), *(tuple(_CLIENT.sub(r"\1...@", cell) for cell in row) for row in rows[:limit])]
     whole = [row for row in shown if len(row) == len(titles)]
     widths = [max(_columns(row[i]) for row in whole) for i in range(len(titles))]
