@@ -1,5 +1,7 @@
 """One user stream of a QUIC connection: bytes in both directions, each with its own end.
 
+*Our half* is the direction in which this node writes. The *peer's half* is the direction in which it reads.
+
 Received bytes wait in the extension until the program reads them. A slow reader therefore fills only the flow-control
 window of its own stream. Written bytes go to a queue of the stream, and writers wait while the queue is long.
 

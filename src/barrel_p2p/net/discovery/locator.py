@@ -1,5 +1,8 @@
 """Chooses where a dial over QUIC goes: the user's settings come first, then the stated address, and a guess last.
 
+A node's *stated* address is the one that it has announced to its cluster. The *usual* port is the one in the dialling
+node's own options. A *fallback* is dialled too, once the first addresses have failed or used their head start.
+
 =========================================  ==================================================================
 what knows the node                        what is tried beside it, as a *fallback*
 =========================================  ==================================================================
