@@ -1,7 +1,10 @@
 """Refuses a value that has a term, but wouldn't arrive whole.
 
-The codec calls ``check`` for each object, unless its plan shows that nothing can be lost. That is so for a dataclass of
-plain data whose attributes are just its fields. ``tolerance.py`` has the values that are encoded nevertheless.
+An object may have attributes that are no fields, or code that changes its fields when the receiver creates it. A
+subclass of ``list`` or ``dict`` may have attributes or items that its base class doesn't store.
+
+The codec calls ``check`` for each object, unless its class shows that nothing can be lost. That is so for a dataclass
+without code whose attributes are just its fields. ``tolerance.py`` has the values that are encoded nevertheless.
 """
 
 from __future__ import annotations

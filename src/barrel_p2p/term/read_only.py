@@ -1,4 +1,4 @@
-"""The lists, dicts and sets that come out of a map. A change to one of them would reach no node, so it raises.
+"""The lists, dicts and sets that come out of a replicated map. A change to one would reach no node, so it raises.
 
 They are subclasses, so ``isinstance``, ``==`` and ``json`` work as with plain ones. All that is made from them is
 plain: copies, pickles, the results of operators, and what their class constructs, as for ``dataclasses.asdict``.
@@ -36,8 +36,8 @@ from barrel_p2p.term.verbatim import VersionedSet
 
 class _ReadOnly:
     __slots__ = ()
-    _plain: ClassVar[Any]
-    shown_as: ClassVar[Any]
+    _plain: ClassVar[Any]  # the class of its copies
+    shown_as: ClassVar[Any]  # the standard class that other modules treat it as
     _example: ClassVar[str]
 
     def __new__(cls, *args: Any, **kwargs: Any) -> Any:
