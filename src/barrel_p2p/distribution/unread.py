@@ -65,7 +65,7 @@ class Listeners:
 
 
 class Unread:
-    """The unread chunks of one listener.
+    """The unread chunks of one listener. A *chunk* is the messages that one ``add`` counts.
 
     Attributes:
         on_room: Each is called once, when the queue is no longer full, or its listener has ended.

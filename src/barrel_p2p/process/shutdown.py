@@ -17,7 +17,10 @@ ENDED_AT_ONCE: Final = 25  # processes that end in one turn; takes about a milli
 
 
 class Shutdown:
-    """Sends ``reason`` to the processes, and ``kill`` after ``timeout`` seconds. It never kills a supervisor."""
+    """Sends ``reason`` to the processes, and ``kill`` after ``timeout`` seconds. It never kills a supervisor.
+
+    The *protected* processes are the node's own. They are spared, unless ``includes_protected`` is set.
+    """
 
     def __init__(self, runtime: Runtime, reason: object, timeout: float, *, includes_protected: bool) -> None:
         self._runtime = runtime

@@ -123,7 +123,7 @@ class _Threads(Executor):
         return job.future
 
     def _start_thread(self) -> bool:
-        """The thread already counts as free."""
+        """Return whether a thread could start. The caller has counted it as free already."""
         try:
             start_without_context(_Thread(self._serve))
         except RuntimeError:  # The process may start no more threads.
@@ -140,7 +140,7 @@ class _Threads(Executor):
         """Return False if this thread should end."""
         with self._changed:
             while not self._changed.wait_for(lambda: self._queue, IDLE_S):
-                if self._free > 1 or not self._busy:
+                if self._free > 1 or not self._busy:  # The only spare stays while any job runs.
                     self._free -= 1
                     return False
             job = self._queue.popleft()

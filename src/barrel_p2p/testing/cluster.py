@@ -1,4 +1,8 @@
-"""The members of a simulated cluster. They drive the state machines of real nodes."""
+"""The members of a simulated cluster. They drive the state machines of real nodes.
+
+A ``Member`` runs only the overlay: HyParView keeps its neighbours, and Plumtree spreads its broadcasts. The cluster's
+*ledger* records which members each broadcast has reached.
+"""
 
 from __future__ import annotations
 

@@ -234,7 +234,7 @@ class _Holder:
 
 
 class Bender:
-    """Changes and invents terms.
+    """Invents terms, and *bends* them: it changes random parts, as a fuzzer does.
 
     Args:
         me: The name of the node that sends them.

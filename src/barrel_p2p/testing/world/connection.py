@@ -40,7 +40,11 @@ class _Urgent(_Passing):
 
 
 class SimulatedConnection(Connection):
-    """One end of a connection. ``other`` is the other end."""
+    """One end of a connection. ``other`` is the other end.
+
+    A message moves from ``_queue`` to ``_in_flight`` when the window has room, and then to ``other._arrived``.
+    Urgent and passing messages start in ``_ahead`` instead, and need no window.
+    """
 
     other: SimulatedConnection
 

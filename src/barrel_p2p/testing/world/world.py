@@ -1,4 +1,4 @@
-"""The world: hosts, the links between them, and virtual time."""
+"""The world: hosts, the links between them, and virtual time. A *story* is the async function of a test in it."""
 
 from __future__ import annotations
 
