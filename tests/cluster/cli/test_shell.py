@@ -82,6 +82,7 @@ def test_a_program_from_a_pipe(shell: Shell) -> None:
         return done.returncode, done.stdout + done.stderr
 
     assert run('for n in (1, 2):\n    print(await call(("visits", target), "pipe"))\n') == (0, "1\n2\n")
+    assert [run(f"import sys; sys.exit({status})") for status in (0, 5)] == [(0, ""), (5, "")]
     status, text = run("1 / 0")
     assert status == 1 and text.startswith('Traceback (most recent call last):\n  File "<stdin>", line 1')
 
