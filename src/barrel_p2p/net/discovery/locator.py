@@ -77,7 +77,7 @@ class Locator:
         self.given_source = Source.GIVEN
         self._options = options
         self._given = given
-        # The incarnation that ``connect`` has reached. It stays as long as the address..
+        # The incarnation that ``connect`` has reached. It stays as long as the address.
         self._given_for: dict[Atom, int] = {}
         self._resolve = resolve
 
