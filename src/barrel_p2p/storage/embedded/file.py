@@ -16,8 +16,6 @@ from collections.abc import Callable, Sequence
 from enum import Enum, auto
 from typing import Final
 
-from msgspec.structs import replace
-
 from barrel_p2p.distribution.context import ServiceContext
 from barrel_p2p.errors import StoreError
 from barrel_p2p.storage.embedded.orders import Order, Queue
@@ -107,8 +105,6 @@ class StateFile:
         self._running_since = 0.0
 
     def persist(self, record: Persist) -> None:
-        if self._record is not None and self._record.drops_rows:
-            record = replace(record, drops_rows=True)
         self._record = record
         self._file.expect(record)
         self.wake()

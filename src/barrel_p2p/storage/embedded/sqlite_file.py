@@ -59,6 +59,7 @@ class SqliteFile:
         self._log_frames = 0
         self._floor = 0
         self._outdated: dict[int, Outdated] = {}  # These rows go with the record of that serial, or a later one.
+        self._drops: set[int] = set()  # Likewise for all rows. A second drop would take the writes after the first.
 
     def is_rationed(self) -> bool:
         return self._store is not None and self._store.is_rationed
@@ -66,6 +67,8 @@ class SqliteFile:
     def expect(self, record: Persist) -> None:
         """A later record may take this one's place before it is stored."""
         self._floor = record.record.floor
+        if record.drops_rows:
+            self._drops.add(record.serial)
         if record.sets_aside is not None:
             self._outdated[record.serial] = record.sets_aside
 
@@ -101,7 +104,8 @@ class SqliteFile:
     async def _attempt(self, record: Persist | None, orders: Sequence[Order]) -> Result:
         loaded = None
         outdated = {serial: rows for serial, rows in self._outdated.items() if record and serial <= record.serial}
-        notes = [] if record is None else _statements(record, outdated)
+        drops = {serial for serial in self._drops if record and serial <= record.serial}
+        notes = [] if record is None else _statements(record, outdated, drops_rows=bool(drops))
         try:
             if self._store is None:
                 loaded = await self._worker.run(self._open)
@@ -110,6 +114,7 @@ class SqliteFile:
             result = await self._run_within_room(orders, notes, writes=_writes(record, orders))
         except (StoreError, ConfigError) as error:
             return Result(await self._only_read(orders, failed(str(error))), error, loaded=loaded)
+        self._drops -= drops
         for serial in outdated:
             del self._outdated[serial]
         if outdated:
@@ -235,10 +240,10 @@ class SqliteFile:
         self._store = None
 
 
-def _statements(record: Persist, outdated: dict[int, Outdated]) -> list[Statement]:
+def _statements(record: Persist, outdated: dict[int, Outdated], *, drops_rows: bool) -> list[Statement]:
     """Store a record, and remove the rows that must not outlive the previous one."""
     statements = [set_note(RECORD, msgspec.msgpack.encode(record.record))]
-    if record.drops_rows:
+    if drops_rows:
         statements.append(Statement("DELETE FROM states"))
     for rows in outdated.values():
         statements += schema.set_aside(rows.floor, rows.own)
