@@ -7,6 +7,9 @@ An ``asyncio.Task`` can't go on while they block the event loop. So that work is
         await Job(self._worker.run, self._store.write, self._encode())
 
 Such a coroutine may await only a ``Job``, ``asyncio.sleep(0)`` or another ``DiskTask``.
+
+Awaiting a ``Job`` yields it to whoever drives the coroutine. ``finish`` hands it to the file's worker, and
+``finish_now`` runs it in the calling thread. Both may drive one task, so a job is yielded again until it is done.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator
 from concurrent.futures import Future
 from contextvars import Context
 from functools import partial
+from itertools import islice
 from typing import Any, Generic
 
 from barrel_p2p.disk.worker import Result
@@ -62,7 +66,7 @@ class DiskTask:
 
     def begin(self) -> bool:
         """Run up to the first wait. Return whether there is one."""
-        return any(True for _ in self._jobs)
+        return bool(list(islice(self._jobs, 1)))
 
     async def finish(self) -> None:
         """Leave the jobs to their worker. A cancellation only pauses the task."""
@@ -114,6 +118,6 @@ class Background:
                 self._is_due = False
                 self.task = DiskTask(self._work())
                 await self.task.finish()
-                self.task = None
+                self.task = None  # A cancelled runner leaves the task to ``end``.
         finally:
             self._runner = None

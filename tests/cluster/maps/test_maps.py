@@ -99,6 +99,9 @@ async def test_thousands_of_keys_are_written_in_steps(cluster: Cluster) -> None:
     assert m == {number: -number for number in range(1000)} | {"name": 1}
     assert len(await seen_during(m.aclear())) >= 10
     assert m == {}
+    pairs = [(1, "int"), (1.0, "float"), (True, "atom"), ([1], "list")]
+    await m.aupdate(iter(pairs))
+    assert list(m.items()) == pairs
 
 
 @pytest.mark.slow
