@@ -1,7 +1,8 @@
 """Limits the rate at which a node follows the key changes of one peer, because each costs a write to the disk.
 
-A change beyond that rate waits. A chain has the peer's last ``MAX_LINKS`` changes, so a later chain usually replaces
-the one that waits. It is queued behind that chain if it no longer reaches back far enough.
+A peer announces a change with a *chain*: its last ``MAX_LINKS`` changes, in each of which the old key signs the new
+one. A chain beyond the rate waits. A later chain replaces the last waiting one, if it reaches back to the key from
+which that one will be followed. Otherwise both are needed, and the later one waits behind it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,12 @@
-"""What the nodes of a publish/subscribe tell each other. ``wire.py`` has the terms."""
+"""What the nodes of a publish/subscribe tell each other. ``wire.py`` has the terms.
+
+Topics: each node spreads its ``Interest``. If it has many topics, that holds only a ``Change``. A node that can't apply
+the change sends an ``Ask``, and gets the topics in one ``Piece`` or more.
+
+Messages: a publisher numbers them, and packs them into ``Chunk``s. A ``Frame`` carries chunks to each ``Addressee``,
+which answers with an ``Ack``. If a frame was lost, the publisher sends again from the acknowledged number (go-back-N).
+That begins a new *round*.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +49,7 @@ class Interest(Struct, frozen=True, gc=False):
         version: A greater one replaces it.
         taken_at: When this was true, by the monotonic clock of that node.
         keys: The ``key_of`` each topic, joined. A ``Change`` if there are many. None: all topics.
-        border: The node has a neighbour that doesn't speak this protocol, or knows no changes.
+        border: The node has an Erlang neighbour, which passes no interests on. All nodes then broadcast theirs too.
     """
 
     incarnation: Incarnation
@@ -106,8 +114,9 @@ class Addressee(Struct, frozen=True, gc=False):
     """A node that a frame is for.
 
     Attributes:
-        round: How often the publisher has begun again at the node's last acknowledgement.
-        after: The frame follows the messages below this number. 0 in the first frame of a round.
+        round: The number of the round. An ``Ack`` repeats it, so that one loss begins only one new round.
+        after: Where the previous frame for this node ended, or 0 in the first frame of a round. A node whose cursor is
+            below that number has missed a frame.
         version, taken_at: Of the ``Interest`` by which the publisher chose the chunks.
     """
 

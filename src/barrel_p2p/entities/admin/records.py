@@ -1,4 +1,11 @@
-"""What an operator sees of the records of a host, and how a restore or a deletion changes one."""
+"""What an operator sees of the records of a host, and how a restore or a deletion changes one.
+
+A record has a key's state and reminders, and what atomic calls need: *replies* for repeated calls, *chains* of segments
+with more replies, and *holds* that keep replies at other entities.
+
+A key with enums had another row up to 0.3.0. A record in that row is its *twin*, and the key *adopts* a copy while it
+has no record of its own. A ``TOMBSTONE`` prevents that, see ``record/former.py``.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +34,8 @@ def _items(host: HostDriver) -> aclosing[AsyncGenerator[tuple[bytes, bytes | Non
 
 
 async def rows_with_states(host: HostDriver) -> AsyncGenerator[bytes, None]:
-    if await host.states.layout.refresh():
+    has_records = await host.states.layout.refresh()
+    if has_records:  # A row may then have reminders or replies, but no state.
         async with _items(host) as items:
             async for row, data in items:
                 if decode(data).state:
@@ -100,7 +108,12 @@ def is_skipped(saved: Record, state: bytes) -> bool:
 
 
 def restoring(saved: Record, wall_ms: int, *, overwrites: bool) -> Change:
-    """A key that has gone on has handled its old reminders. An equal state may be of a restore that has failed."""
+    """Restore the record ``saved`` of a backup. There are three cases:
+
+    - The key has another state. It has handled the old reminders since, so nothing changes, unless ``overwrites``.
+    - The backup has no state, or the same one, as after a restore that failed halfway. The two records are merged.
+    - Otherwise the backup's state, replies and holds replace those of the key. Its reminders are added.
+    """
 
     def restore(old: Record) -> Record:
         if old.state and old.state != saved.state and not overwrites:

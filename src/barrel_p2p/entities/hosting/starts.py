@@ -1,11 +1,16 @@
 """Bounds the starts that are under way on a host, so that a backlog waits where it is cheap and can be refused.
 
-A start counts while it fetches its state. The window grows while the store answers quickly, and shrinks while requests
-queue there, as the window of TCP Vegas does. ``init`` doesn't count, because it may wait for other entities to start.
-But while those calls queue, as for a pool of the program, further starts are refused.
+The host reports the steps of a start in this order. ``ended`` may follow any step from ``begun`` on::
 
-The limit of the callers can't replace this window. A first call needs the store twice, and the fetches of later calls
-would queue in front of its save. Casts and hand-overs pass no limit at all.
+    add --waits--> take, begun --fetches its state--> fetched, init_begun --runs init--> ended
+
+The *window* limits the starts that fetch. It grows while the store answers quickly, and shrinks while requests queue
+there, as the window of TCP Vegas does. ``init`` doesn't count, because it may wait for other entities to start. But if
+the ``init`` calls queue for something, such as the program's database connections, ``rejects`` refuses further starts.
+
+A calling node limits its calls in flight (``overload/limiter.py``), but that can't replace this window. A first call
+needs the store twice, and the fetches of later calls would queue in front of its save. Casts and hand-overs pass no
+limit at all.
 """
 
 from __future__ import annotations
@@ -92,6 +97,7 @@ class StartQueue:
             self._window = max(MIN_WINDOW, self._window - 0.5)
         elif self._awaited:
             self._window = min(MAX_WINDOW, self._window + 0.5)
+        # Fetches that this one has overtaken by far are stuck. They go on, but leave the window to others.
         stuck = now - max(STUCK_S, 2 * self._latest_s)
         while self._fetching and next(iter(self._fetching.values())) < stuck:
             self._fetching.popitem(last=False)

@@ -1,6 +1,11 @@
 """The file of one kind on one host. All orders that wait share one transaction, and one flush.
 
+The *roster* lists the *voters*: the hosts that hold the kind's states. ``tell`` reports to this host's machine for it.
 An *order* is one read or write of rows. The *record* is what the host must remember of the roster, such as its votes.
+
+The first transaction opens the file, and *loads* its record. A file that is beyond repair is set aside, and the next
+transaction loads an empty one. The file is then *replaced*: the host has lost its votes and rows, and is a new voter.
+
 One transaction runs at a time, in ``sqlite_file.py``. A disk may hang, so a timer watches the transaction's age::
 
     IDLE --begin--> RUNNING --LATE_S--> LATE --HUNG_S--> HUNG        Each returns to IDLE when the disk answers.
@@ -199,7 +204,7 @@ class StateFile:
             return
         now = self._context.now()
         age_s = max(planned_at - self._running_since, 0.0)
-        self._running_since = now - age_s
+        self._running_since = now - age_s  # Move the start by the timer's delay, so later checks leave it out too.
         if self.has_others and age_s > LATE_S:
             self._become_late()
         if self.has_others and age_s >= HUNG_S - EARLY:
@@ -223,7 +228,7 @@ class StateFile:
         """The roster hears of the result before any caller does."""
         was_hung = self._state is State.HUNG  # The roster has then been told of a failure, and writes its record again.
         self._state = State.IDLE
-        stale = self._take_queue() if result.is_replaced else Queue()  # These were meant for the former voter.
+        stale = self._take_queue() if result.is_replaced else Queue()  # These orders count on the rows of the old file.
         if result.error is not None:
             self._report_failure(str(result.error))
         if result.loaded is not None:
