@@ -7,8 +7,7 @@
     {ask, Incarnation, Version}
     {piece, Incarnation, Version, TakenAt, Offset, Keys, IsLast}
 
-They go to the name ``barrel_p2p_topics``. The first two also travel as broadcasts with that tag. The last two, and
-interests with changes, go only to nodes with ``Feature.TOPIC_CHANGES``.
+They go to the name ``barrel_p2p_topics``. The first two also travel as broadcasts with that tag.
 """
 
 from __future__ import annotations
