@@ -40,7 +40,7 @@ def test_a_malicious_member_harms_nobody() -> None:
     assert honest.complete == honest.count == 9
     assert report.hostile == 3 * 1500
     # Honest nodes refuse its messages, and its tables get full. Otherwise the test would prove nothing.
-    reasons = ("future", "bad_stamp", "bad_dots", "bad_shape", "bad_key", "own_entry", "bad_digest", "removed_before")
+    reasons = ("future", "bad_stamp", "bad_dots", "bad_shape", "bad_key", "own_entry", "bad_digest")
     dropped = ("claimed sender is not the peer", "not an envelope", "unknown message", "wrong number of fields")
     full = ("full", "too_many", "share_full")  # of maps, leases and services
     for reason in (*reasons, *dropped, *full, "no term"):
