@@ -11,12 +11,16 @@ import pytest
 
 import barrel_p2p
 from barrel_p2p import Node, metrics, storage, testing, tracing, web
+from barrel_p2p.cluster.placement.api import Placement
+from barrel_p2p.global_names.api import Global
+from barrel_p2p.node import upper
 from barrel_p2p.testing import LocalCluster
 from harness.paths import ROOT
 
 pytestmark = pytest.mark.slow
 
 SHOWN = re.findall(r"^::: ([\w.]+)$", "".join(page.read_text() for page in ROOT.glob("docs/api/*.md")), re.MULTILINE)
+UPPER = vars(upper) | {"Global": Global, "Placement": Placement}  # ``Node`` imports these only for type checkers.
 
 
 def test_no_name_is_shown_twice() -> None:
@@ -35,8 +39,7 @@ def test_every_part_of_a_node_is_shown() -> None:
     """A part is a service that the node hands out as an attribute, such as ``node.registry``."""
     parts = {type(value) for name, value in vars(Node("a@127.0.0.1")).items() if name == "streams"}
     for name, found in inspect.getmembers(Node, lambda member: isinstance(member, property)):
-        kind = get_type_hints(found.fget)["return"]
-        if inspect.isclass(kind) and not name.startswith("_"):
+        if not name.startswith("_") and inspect.isclass(kind := get_type_hints(found.fget, localns=UPPER)["return"]):
             parts.add(kind)
     assert len(parts) >= 9
     missing = [f"{part.__module__}.{part.__qualname__}" for part in parts if part.__module__.startswith("barrel_p2p.")]
