@@ -151,6 +151,7 @@ def peers_text(results: Path = RESULTS) -> str:
 def text(results: Path = RESULTS) -> str:
     sections = {
         "hosts": ("Messages between hosts", messages),
+        "round_trip": ("The least favourable round trip between hosts", messages),
         "jumbo": ("Large messages with jumbo frames", messages),
         "loopback": ("Messages on loopback", messages),
         "streams": ("Byte streams and forwarded ports", streams),
@@ -171,9 +172,10 @@ def text(results: Path = RESULTS) -> str:
     }
     parts = [
         "# Results",
-        "Between hosts, barrel_p2p is faster than OTP over TLS at calls and at messages of most sizes. It is faster "
-        "than gRPC and NATS at calls to a pool. Unencrypted OTP is faster at large messages, map writes and "
-        "registrations. Unencrypted pyzmq needs less CPU time for arrays, and msgspec needs less for records.",
+        "Between hosts, barrel_p2p is faster than the Erlang library and than OTP over TLS, at calls and at messages. "
+        "It is faster than gRPC and NATS at calls to a pool. Unencrypted OTP is faster at round trips, large messages, "
+        "map writes and registrations. "
+        "Unencrypted pyzmq needs less CPU time for arrays, and msgspec needs less for records.",
         "`python -m benchmarks page` writes this page from the JSON files beside it. "
         "A figure with a range is a median, with its minimum and maximum. "
         "All programs share one machine. See the [method](../README.md) and the [conditions](#conditions).",
@@ -553,7 +555,7 @@ def _version(runs: list[Document]) -> str:
 
 def _gaps(run: Document) -> list[str]:
     left_out = [f"Left out: {system}: {why}" for system, why in run.get("left_out", {}).items()]
-    failures = [f"FAILED: {failure.splitlines()[0]}" for failure in run.get("failures", [])]
+    failures = [f"FAILED: {failure.splitlines()[0]}" for failure in dict.fromkeys(run.get("failures", []))]
     return left_out + failures
 
 

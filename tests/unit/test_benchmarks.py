@@ -180,19 +180,29 @@ def test_both_sides_of_a_target_get_the_same_number_of_samples() -> None:
 
 
 @pytest.mark.parametrize(
-    ("title", "work", "systems"),
+    ("title", "file", "work", "systems"),
     [
-        ("round trip", "pingpong_p50_us", ["ours_quic", "otp_tls"]),
-        ("messages of 1 MiB", "message_1mib_mb_s", ["ours_quic", "otp_tls", "otp_tcp_delay"]),
+        ("calls per second, 50 callers", "hosts", "call_50", ["ours_quic", "library_head", "otp_tls"]),
+        ("round trip", "round_trip", "pingpong_p50_us", ["ours_quic", "otp_tls"]),
+        ("messages of 1 MiB", "hosts", "message_1mib_mb_s", ["ours_quic", "otp_tls", "otp_tcp_delay"]),
     ],
 )
-def test_the_readme_repeats_the_results_with_two_digits(title, work, systems) -> None:
-    rows = json.loads((BENCHMARKS / "results" / "hosts.json").read_text())["rows"]
-    medians = {row["system"]: row["median"] for row in rows if row["work"] == work}
-    measured = [medians[system] for system in systems]
+def test_the_readme_repeats_the_results_with_two_digits(title, file, work, systems) -> None:
+    measured = medians(file, work, systems)
     [line] = [line for line in (ROOT / "README.md").read_text().splitlines() if line.startswith(f"| {title} |")]
-    shown = [float(figure.replace(",", "")) for figure in re.findall(r"([\d,]+) (?:µs|MB/s)", line)]
+    shown = [float(figure.replace(",", "")) for figure in re.findall(r"\d[\d,]*", line.split("|", 2)[2])]
     assert shown == [float(f"{figure:.2g}") for figure in measured]
+
+
+def medians(file, work, systems):
+    rows = json.loads((BENCHMARKS / "results" / f"{file}.json").read_text())["rows"]
+    by_system = {row["system"]: row["median"] for row in rows if row["work"] == work}
+    return [by_system[system] for system in systems]
+
+
+def test_the_headline_has_the_less_favourable_round_trip() -> None:
+    headline, latest = (medians(file, "pingpong_p50_us", ["ours_quic", "otp_tls"]) for file in ("round_trip", "hosts"))
+    assert headline[0] / headline[1] >= latest[0] / latest[1], "copy these rows of hosts.json into round_trip.json"
 
 
 def page_with(name: str, figures: dict[str, object], directory: Path, function: str = "text") -> str:
