@@ -65,8 +65,7 @@ class Writer:
         return nullcontext() if self._file is None else self._file.batch()
 
     def put(self, key: Any, data: bytes) -> None:
-        entry = self._prepare(key, data, self.wall_ms())
-        self._publish((entry,), (self._store(entry),))
+        self.commit(self._prepare(key, data, self.wall_ms()))
 
     def put_all(self, pairs: Iterable[tuple[Any, bytes]]) -> None:
         """``put`` some keys at one time, and report them together. After an error, the earlier ones are set."""
